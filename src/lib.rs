@@ -50,7 +50,7 @@ pub mod options {
     pub use crate::{
         datatypes::atomic::{Condition, Version},
         kv::{Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
-        node::{Config, NodeOptions, ResourceOptions},
+        node::{Config, FleetOptions, NodeOptions, OnDataLoss, ResourceOptions},
         platform::security::{AccessOptions, TlsMode, TlsOptions},
     };
 }

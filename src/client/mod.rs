@@ -305,6 +305,11 @@ impl Client {
         self.admin_post("/admin/layout/force", request, false).await
     }
 
+    /// Reopens the store buckets of a fleet; see [`Node::accept_data_loss`](crate::Node::accept_data_loss).
+    pub async fn accept_data_loss(&self) -> Result<LayoutChangeStarted, Error> {
+        self.admin_post("/admin/layout/accept-data-loss", &serde_json::Map::new(), false).await
+    }
+
     /// Returns the progress of a layout change, repair or snapshot from the first admin endpoint that knows it.
     pub async fn operation(&self, id: &str) -> Result<OperationView, Error> {
         let path = format!("/admin/operations/{id}");

@@ -89,9 +89,11 @@ impl Retry {
     }
 }
 
-/// Returns whether a retry could succeed soon. A full bucket is full on every node, and a retry only gets older.
+/// Returns whether a retry could succeed soon. A full bucket is full on every node, a retry only gets older, and a
+/// loss waits for an operator.
 pub(crate) fn is_worth_retrying(error: &Error) -> bool {
-    is_transient(error.code) && !matches!(error.reason(), Some(ErrorReason::BucketFull | ErrorReason::RetryTooOld))
+    is_transient(error.code)
+        && !matches!(error.reason(), Some(ErrorReason::BucketFull | ErrorReason::RetryTooOld | ErrorReason::DataLost))
 }
 
 /// Returns whether a request with this error could succeed later or on another node.

@@ -65,6 +65,8 @@ pub enum ErrorReason {
     /// The key may have forgotten an earlier attempt of the write, so it did not apply this one. The outcome stays
     /// unknown; read the key instead of retrying.
     RetryTooOld,
+    /// The fleet may have lost acknowledged writes, and its store buckets are closed until the loss is accepted (503).
+    DataLost,
 }
 
 impl ErrorReason {

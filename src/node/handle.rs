@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::lifecycle::rejoin::{Host, across_rejoins};
 use super::lifecycle::startup::{self, NodeParts};
-use super::lifecycle::{drain, shutdown};
+use super::lifecycle::{drain, leave, shutdown};
 use super::{Builder, Config, ConfigError, Node, NodeOptions, StartError};
-use crate::dynamo::cluster::{AutoLayout, GossipSnapshot, JoinState, LayoutManager};
+use crate::dynamo::cluster::{AutoLayout, FleetMemory, GossipSnapshot, JoinState, LayoutManager};
 use crate::dynamo::repair::{self, Hints, Repaired, Scope, Scrub, Transfers};
 use crate::dynamo::replica::Replica;
 use crate::kv::{BucketHandle, Error, HandleError};
@@ -33,13 +34,14 @@ impl Node {
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
         startup::start(NodeParts {
-            env,
+            host: Host::new(&env),
             config,
             options: NodeOptions::default(),
             security: Arc::default(),
             storage,
             transport,
             fault_injection: None,
+            fleet_memory: FleetMemory::default(),
         })
     }
 
@@ -58,12 +60,27 @@ impl Node {
     /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready
     /// [`NodeView::readiness_gaps`]: crate::kv::admin::NodeView::readiness_gaps
     pub async fn wait_until_ready(&self) -> Result<(), Error> {
-        self.inner.readiness.wait().await
+        across_rejoins(self, |services| services.readiness.wait()).await
     }
 
     /// Stops accepting client requests. Requests in flight continue.
     pub fn drain(&self) {
         drain::begin(&self.inner.state);
+    }
+
+    /// Hands this node's data to the other members, and removes the node from the cluster permanently. The node refuses
+    /// client requests from the start. Afterwards, shut it down; its data directory cannot join again.
+    ///
+    /// There is no time limit. It fails, and the node serves again, if no other member stays, too few replicas are up, or
+    /// a bucket would lose its only region. Dropping the future does not undo a change that has begun.
+    pub async fn leave(&self) -> Result<(), Error> {
+        leave::leave(&self.inner).await
+    }
+
+    /// Reopens the store buckets of a fleet that may have lost writes, with the data that is left. This asserts that the
+    /// missing members have stopped. It does nothing if the stores are open, and fails outside a fleet.
+    pub async fn accept_data_loss(&self) -> Result<(), Error> {
+        self.inner.layouts.accept_loss().await.map(drop)
     }
 
     /// Returns the options in effect.
@@ -112,13 +129,16 @@ impl Node {
         self.inner.listeners.get()?.redis_addr
     }
 
-    /// Shuts down gracefully, waiting up to 30 seconds for requests in flight.
+    /// Calls [`Node::shutdown_within`] with 30 seconds.
     pub async fn shutdown(&self) -> Result<(), StorageError> {
         self.shutdown_within(Duration::from_secs(30)).await
     }
 
     /// Shuts down gracefully: drains, waits up to `timeout` for requests in flight, flushes, and records a clean
     /// shutdown.
+    ///
+    /// A fleet's member also hands over its data and leaves. If that takes longer than `timeout`, it stops as if it had
+    /// crashed and returns an error.
     pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StorageError> {
         shutdown::stop(self, timeout).await
     }
@@ -167,13 +187,16 @@ impl Node {
 
     /// Waits until the node is serving or has permanently failed to join, and returns that state.
     pub async fn wait_until_serving(&self) -> JoinState {
-        let mut join_state = self.inner.state.layout_manager.watch();
-        loop {
-            let state = join_state.borrow_and_update().clone();
-            if matches!(state, JoinState::Serving | JoinState::Refused(_)) || join_state.changed().await.is_err() {
-                return state;
+        across_rejoins(self, |services| async {
+            let mut join_state = services.state.layout_manager.watch();
+            loop {
+                let state = join_state.borrow_and_update().clone();
+                if matches!(state, JoinState::Serving | JoinState::Refused(_)) || join_state.changed().await.is_err() {
+                    return state;
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Returns the node's metrics.
@@ -193,7 +216,7 @@ impl Node {
     #[must_use]
     #[doc(hidden)]
     pub fn env(&self) -> &Env {
-        &self.inner.state.env
+        &self.inner.host.env
     }
 
     /// Returns the local replica.

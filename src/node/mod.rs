@@ -19,6 +19,7 @@ pub mod unstable;
 
 use std::sync::Arc;
 
+pub use crate::dynamo::cluster::{FleetOptions, OnDataLoss};
 pub use crate::features::cache::CacheOptions;
 pub use crate::features::feed::ChangeLogOptions;
 pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
@@ -48,11 +49,14 @@ pub(crate) use {
 /// A handle to a running database node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Node {
-    inner: Arc<NodeServices>,
+    inner: lifecycle::rejoin::CurrentServices,
 }
 
 /// The services of a node. Each has the shared state and the services that it calls, and none has the [`Node`].
 pub(crate) struct NodeServices {
+    host: lifecycle::rejoin::Host,
+    /// The services that have replaced these, after the node has rejoined its fleet.
+    successor: std::sync::OnceLock<Arc<Self>>,
     state: Arc<state::NodeState>,
     catalog: buckets::catalog::Catalog,
     bucket_changes: Arc<buckets::changes::BucketChanges>,

@@ -10,7 +10,9 @@ use super::admin::faults::FaultInjection;
 use super::inspect::Inspector;
 use super::lifecycle::workers::Workers;
 use super::{Config, NodeOptions};
-use crate::dynamo::cluster::{AutoLayout, BucketSettingsManager, ClusterService, Gossiper, JoinState, LayoutManager};
+use crate::dynamo::cluster::{
+    AutoLayout, BucketSettingsManager, ClusterService, Fleet, Gossiper, JoinState, LayoutManager,
+};
 use crate::dynamo::coordinator::Coordinator;
 use crate::dynamo::peers::{PeerFlags, Peers};
 use crate::dynamo::repair::{self, Transfers, WorkerRegistry};
@@ -72,6 +74,10 @@ pub(crate) struct NodeState {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) keys: Mutex<Option<Arc<TokenKeys>>>,
     pub(super) draining: AtomicBool,
+    /// Whether the node is handing over its data, or has done so.
+    pub(super) is_leaving: Setting<bool>,
+    /// Present only in a fleet.
+    pub(super) fleet: Option<Fleet>,
     /// Monotonic time at which draining started.
     pub(super) draining_since: AtomicU64,
     /// Whether the node has had significant client traffic recently.
@@ -158,7 +164,8 @@ impl NodeState {
 
     pub(super) fn publish_heartbeat_flags(&self) {
         let read_only = self.replica.health().is_read_only();
-        let draining = self.is_draining();
+        // All owners of a key may be leaving, and one must coordinate its writes.
+        let draining = self.is_draining() && !self.is_leaving.get();
         let writes_blocked = self.replica.identity().write_block_reason().is_some();
         let Config { node, .. } = &self.config;
         let seedless = seedless(&node.seeds, &node.peer_address);

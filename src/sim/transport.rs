@@ -23,7 +23,7 @@ use super::time::SimClock;
 use crate::platform::env::{BoxFuture, Clock as _, Tasks};
 use crate::platform::transport::handshake::{HandshakeError, check_same_cluster};
 use crate::platform::transport::messages::{RefusalCode, Reply, Request};
-use crate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use crate::platform::transport::{CallError, CallResponse, Handler, Hello, NO_LISTENER, Transport};
 use crate::protocol::types::StoreId;
 
 /// Listener's side of a connection.
@@ -324,7 +324,7 @@ impl SimConnectError {
     /// Converts the failure into the error reported for a call to `address`.
     fn into_call_error(self, address: &Address) -> CallError {
         match self {
-            Self::NoListener => CallError::NotSent(format!("no process is listening at {address}")),
+            Self::NoListener => CallError::NotSent(format!("{NO_LISTENER}: no process is listening at {address}")),
             Self::Rejected(reason) => CallError::Rejected(reason),
             Self::OtherCluster(reason) => CallError::OtherCluster(reason),
         }

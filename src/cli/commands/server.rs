@@ -86,9 +86,7 @@ impl Process {
     async fn supervise(&mut self, running: &mut RunningNode) -> Option<&'static str> {
         let settings = running.settings.clone();
         let node = running.node.clone();
-        node.env()
-            .tasks
-            .spawn(crate::cli::daemon::log_queue::count_drops(node.env().clone(), Arc::clone(node.metrics())));
+        node.env().tasks.spawn(crate::cli::daemon::log_queue::count_drops(node.clone()));
         info!(
             clients = settings.client_listen,
             admin = settings.admin_listen,

@@ -32,6 +32,7 @@ impl ResolvedSettings {
             .peer_listen(&settings.peer_listen)
             .insecure(settings.insecure);
         (builder.fixed_peer_address, builder.fixed_client_address) = (true, true);
+        builder.fixed_partitions = settings.origins.given("cluster.partitions").is_some();
         builder.http = ListenerConfig {
             client: Some(settings.client_listen.clone()),
             admin: Some(settings.admin_listen.clone()),

@@ -2,6 +2,7 @@
 
 use super::settings::{LogFormat, Settings};
 use super::value::{RawValue, ValueError};
+use crate::node::OnDataLoss;
 use crate::platform::security::TlsMode;
 use crate::platform::storage::Durability;
 
@@ -38,6 +39,12 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("cluster.secret_file", Reload, |s, v| set(&mut s.secret_file, v.path().map(Some))),
     (SECRET, Restart, |s, v| set(&mut s.config.cluster.secrets, v.text().map(|secret| vec![secret.into_bytes()]))),
     ("cluster.idempotency.window", Restart, |s, v| set(&mut s.config.cluster.idempotency_window, v.duration())),
+    ("cluster.ephemeral", Restart, |s, v| set(&mut s.options_mut().fleet.ephemeral, v.boolean())),
+    ("cluster.remove_after", Restart, |s, v| set(&mut s.options_mut().fleet.remove_after, v.duration())),
+    ("cluster.on_data_loss", Restart, |s, v| {
+        let words = [("refuse", OnDataLoss::Refuse), ("continue", OnDataLoss::Continue)];
+        set(&mut s.options_mut().fleet.on_data_loss, v.one_of(&words))
+    }),
     ("node.data_dir", Restart, |s, v| set(&mut s.data_dir, v.path())),
     ("node.name", Restart, |s, v| set(&mut s.name, v.text().map(Some))),
     ("node.client_listen", Restart, |s, v| set(&mut s.client_listen, v.address())),

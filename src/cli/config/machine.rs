@@ -38,7 +38,7 @@ impl Settings {
         .try_for_each(|(key, bytes)| self.derive(key, &mebibytes(bytes), "node.memory"))
     }
 
-    fn derive(&mut self, key: &str, value: &RawValue, source: &str) -> Result<(), SettingsError> {
+    pub(super) fn derive(&mut self, key: &str, value: &RawValue, source: &str) -> Result<(), SettingsError> {
         if self.origins.given(key).is_some() {
             return Ok(());
         }

@@ -23,7 +23,7 @@ use std::path::Path;
 use thiserror::Error;
 
 use crate::cli::support::text_file;
-use crate::node::ConfigError;
+use crate::node::{ConfigError, FleetOptions};
 use crate::platform::security::file::printable_name;
 use crate::protocol::types::nearest;
 use crate::server::http::AdminToken;
@@ -170,6 +170,9 @@ impl Settings {
     /// Reads the secret files, validates the settings as a whole and fills in derived values.
     pub fn resolve(mut self) -> Result<ResolvedSettings, SettingsError> {
         self.divide_memory()?;
+        if self.options().fleet.ephemeral {
+            self.derive("cluster.partitions", &RawValue::Number(FleetOptions::PARTITIONS.into()), "cluster.ephemeral")?;
+        }
         if let Some(path) = &self.secret_file {
             let text = self.read_secret(path, "cluster.secret_file")?;
             self.config.cluster.secrets =

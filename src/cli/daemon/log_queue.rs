@@ -4,15 +4,14 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
 use tracing::warn;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 use crate::cli::support::output::Failure;
-use crate::platform::env::Env;
-use crate::platform::metrics::Metrics;
+use crate::node::Node;
 use crate::protocol::types::sync::Mutex;
 
 const MAX_QUEUED_LINES: usize = 4096;
@@ -33,11 +32,11 @@ pub(crate) fn start() -> NonBlocking {
 }
 
 /// Keeps the metric of dropped lines up to date.
-pub(crate) async fn count_drops(env: Env, metrics: Arc<Metrics>) {
-    let counter = &metrics.upkeep.log_lines_dropped;
+pub(crate) async fn count_drops(node: Node) {
     loop {
+        let counter = &node.metrics().upkeep.log_lines_dropped;
         counter.inc_by(dropped_lines() - counter.get());
-        env.clock.sleep(Duration::from_secs(1)).await;
+        node.env().clock.sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -47,6 +47,11 @@ impl PageCache {
         let pages = Cache::with_weighter(64, bytes as u64, BySize);
         Arc::new(Self { pages, cursors: Cache::with_weighter(64, CURSOR_CACHE_BYTES, BySize) })
     }
+
+    pub(crate) fn clear(&self) {
+        self.pages.clear();
+        self.cursors.clear();
+    }
 }
 
 /// The pages of one request. Clones share them.

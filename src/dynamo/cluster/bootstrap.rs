@@ -9,8 +9,9 @@ use futures_util::stream::FuturesUnordered;
 use tracing::{error, info};
 
 use super::joiners::Joiners;
+use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
-use super::{JoinState, LayoutManager, joiner_space, reachability};
+use super::{DirectoryContents, FleetMemory, JoinState, LayoutManager, joiner_space, reachability};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
@@ -55,6 +56,10 @@ struct Inner {
     bootstrap: Mutex<Option<Bootstrap>>,
     joiners: Joiners,
     seeds: Mutex<Seeds>,
+    seed_lookup: SeedLookup,
+    is_fleet: bool,
+    /// Former fellow members, through which a fleet's member can also rejoin.
+    contacts: Vec<String>,
     /// Whether a seed has answered with a layout.
     has_found_cluster: AtomicBool,
     options: BootstrapOptions,
@@ -70,16 +75,56 @@ impl ClusterService {
     /// Creates the service. It is idle until [`Self::bootstrap_or_join`] is called.
     #[must_use]
     pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
-        let (bootstrap, joiners) = (Mutex::new(None), Joiners::new(env));
-        let seeds = Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address));
+        Self::with_fleet(env, peers, manager, options, None)
+    }
+
+    /// Like [`Self::new`]. With `fleet`, the node founds or joins a fleet.
+    pub(crate) fn with_fleet(
+        env: &Env,
+        peers: Peers,
+        manager: LayoutManager,
+        options: BootstrapOptions,
+        fleet: Option<&FleetMemory>,
+    ) -> Self {
         peers.register(manager.clone(), reachability::serve);
         peers.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
         peers.register((), |(), _, _: ExclusionProbe| async {});
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
             joiner_space::free_space(&replica)
         });
-        let (env, has_found_cluster) = (env.clone(), AtomicBool::new(false));
-        Self { inner: Arc::new(Inner { env, peers, manager, bootstrap, joiners, seeds, has_found_cluster, options }) }
+        let inner = Inner {
+            env: env.clone(),
+            peers,
+            manager,
+            bootstrap: Mutex::new(None),
+            joiners: Joiners::new(env),
+            seeds: Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address)),
+            seed_lookup: SeedLookup::new(&options.terms.seeds),
+            is_fleet: fleet.is_some(),
+            contacts: fleet.map(|memory| memory.contacts.clone()).unwrap_or_default(),
+            has_found_cluster: AtomicBool::new(false),
+            options,
+        };
+        Self { inner: Arc::new(inner) }
+    }
+
+    pub(super) fn seed_lookup(&self) -> &SeedLookup {
+        &self.inner.seed_lookup
+    }
+
+    /// Returns whether a seed name stands for all its addresses. In a list with one seed per node, further addresses are
+    /// those of the same machine, and need not all answer.
+    fn resolves_seeds(&self) -> bool {
+        let BootstrapParams { seeds, bootstrap_expect, .. } = &self.inner.options.terms;
+        self.inner.is_fleet || seeds.len() == 1 || *bootstrap_expect > Some(seeds.len())
+    }
+
+    fn current_seeds(&self) -> Vec<String> {
+        let mut seeds = self.inner.seeds.lock();
+        if self.resolves_seeds() {
+            seeds.set_resolved(&self.inner.seed_lookup.addresses());
+        }
+        seeds.advertised()
     }
 
     /// Returns whether a seed has turned out to be a member of an existing cluster.
@@ -103,7 +148,12 @@ impl ClusterService {
             Err(error) => return self.refuse_to_serve(format!("the data directory cannot be read: {error}")),
         };
         let BootstrapOptions { me, terms, .. } = inner.options.clone();
-        let (bootstrap, mut step) = Bootstrap::start(me, terms, directory);
+        if directory == DirectoryContents::Fresh && self.resolves_seeds() {
+            inner.seed_lookup.start(&inner.manager);
+        }
+        let terms = BootstrapParams { seeds: self.current_seeds(), ..terms };
+        let fleet_time = inner.is_fleet.then(|| inner.env.clock.wall());
+        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, fleet_time);
         self.with_state(|slot| *slot = Some(bootstrap));
         loop {
             step = match step {
@@ -114,7 +164,7 @@ impl ClusterService {
                     }
                     let cluster = layout.cluster();
                     info!(%cluster, version = layout.version(), members = layout.members().len(), "this node is a member of the cluster");
-                    inner.peers.update_hello(|hello| hello.cluster = Some(cluster));
+                    inner.peers.update_hello(|hello| hello.cluster = Some(layout.handshake_id()));
                     self.watch_for_accidental_bootstrap(layout.clone());
                     return Some(layout);
                 }
@@ -129,8 +179,8 @@ impl ClusterService {
                     }
                     inner.manager.set_join_state(JoinState::Waiting(why));
                     inner.env.clock.sleep(PROBE_INTERVAL).await;
-                    let seeds = self.inner.seeds.lock().advertised();
-                    self.advance(|bootstrap| bootstrap.begin_round_with(seeds))
+                    let seeds = self.current_seeds();
+                    self.advance(|bootstrap| bootstrap.begin_round_with(seeds, inner.env.clock.wall()))
                 }
                 BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
             };
@@ -186,14 +236,18 @@ impl ClusterService {
     /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
     async fn probe_seeds(&self, round: u64, seeds: &[String]) -> BootstrapStep {
         let mut probes = FuturesUnordered::new();
-        for seed in seeds {
+        for seed in seeds.iter().chain(self.inner.contacts.iter().filter(|contact| !seeds.contains(contact))) {
             let address = self.inner.seeds.lock().configured(seed);
             probes.push(async move { (seed, self.probe(&address).await, address) });
         }
         let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
         let mut members = Vec::new();
         while let Some((seed, result, address)) = probes.next().await {
-            members.extend(matches!(result, ProbeResult::Ring(_)).then_some(address));
+            let is_member = matches!(result, ProbeResult::Ring(_));
+            if !is_member && !seeds.contains(seed) {
+                continue;
+            }
+            members.extend(is_member.then_some(address));
             next = self.advance(|bootstrap| bootstrap.on_probe_result(round, seed, result));
             if !matches!(next, BootstrapStep::Wait { .. }) {
                 return next;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::platform::env::{Clock, Env};
@@ -25,6 +26,7 @@ const RECHECK_AFTER: Duration = Duration::from_secs(1);
 pub struct Joiners {
     clock: Arc<dyn Clock>,
     entries: Arc<Mutex<BTreeMap<StoreId, Joiner>>>,
+    is_suspended: Arc<AtomicBool>,
 }
 
 /// A node waiting to join the cluster.
@@ -57,7 +59,12 @@ impl std::fmt::Debug for Joiners {
 
 impl Joiners {
     pub(super) fn new(env: &Env) -> Self {
-        Self { clock: Arc::clone(&env.clock), entries: Arc::default() }
+        Self { clock: Arc::clone(&env.clock), entries: Arc::default(), is_suspended: Arc::default() }
+    }
+
+    /// Hides the waiting nodes, so that none is admitted.
+    pub(super) fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, Ordering::Release);
     }
 
     /// Registers the sender of a probe if it is eligible to join. Returns whether the caller must check its
@@ -131,6 +138,9 @@ impl Joiners {
     }
 
     fn waiting(&self) -> Vec<Joiner> {
+        if self.is_suspended.load(Ordering::Acquire) {
+            return Vec::new();
+        }
         let now = self.clock.now();
         self.entries.lock().values().filter(|joiner| now.since(joiner.last_probe) < FORGET_AFTER).cloned().collect()
     }

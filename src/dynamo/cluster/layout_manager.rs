@@ -33,6 +33,7 @@ use crate::platform::transport::Hello;
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::paxos::Proposals;
+use crate::protocol::ring::fleet::is_foreign_removal;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
@@ -383,6 +384,10 @@ impl LayoutManager {
                     && let Err(reason) = manager.catch_up(other.store, other.head).await
                 {
                     warn!(store = %other.store, head = other.head, why = %reason, "failed to fetch a newer layout; retrying");
+                    if manager.newest().is_some_and(|layout| layout.fleet().is_some()) {
+                        // The peer may be on another branch, whose versions this node will never reach.
+                        manager.inner.peers.forget_newer_layout();
+                    }
                 }
                 tokio::select! {
                     biased;
@@ -534,11 +539,9 @@ impl LayoutManager {
     }
 
     fn refuse_as_removed(&self, version: u64) {
-        let reason = format!(
-            "this node was removed from the cluster in layout {version} or earlier; stop it. To rejoin as a new \
-             node, start it with an empty directory"
-        );
-        self.refuse_to_serve(reason);
+        let is_fleet = self.newest().is_some_and(|layout| layout.fleet().is_some());
+        let advice = if is_fleet { "" } else { "; stop it. To rejoin as a new node, start it with an empty directory" };
+        self.refuse_to_serve(format!("this node was removed from the cluster in layout {version} or earlier{advice}"));
     }
 
     fn refuse_to_serve(&self, reason: String) {
@@ -552,6 +555,9 @@ impl LayoutManager {
     pub async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
         let _progress = self.inner.progress.lock().await;
         let Some(snapshot) = self.snapshot() else { return Ok(false) };
+        if is_foreign_removal(snapshot.view(), other) && !self.inner.env.buggify.injects(Bug::AdoptForeignRemoval) {
+            return Err(ChainError::Fork { version: other.newest().version() }.into());
+        }
         let mut chain = (*snapshot.chain).clone();
         match chain.merge(other) {
             Ok(false) => Ok(false),
@@ -733,7 +739,7 @@ impl LayoutManager {
     pub async fn catch_up_with_sender(&self, from: &Hello, head: u64) {
         let behind = self.borrow_snapshot().as_ref().is_some_and(|snapshot| {
             snapshot.newest().version() < head
-                && snapshot.newest().cluster() == from.cluster.unwrap_or(snapshot.newest().cluster())
+                && from.cluster.is_none_or(|cluster| cluster == snapshot.newest().handshake_id())
         });
         if behind && let Err(reason) = Box::pin(self.catch_up(from.store, head)).await {
             debug!(name = from.name, head, why = %reason, "failed to fetch newer layouts from the sender of a request");

@@ -6,6 +6,7 @@
 //! - [`ClusterService`] bootstraps or joins a cluster; [`JoinState`] explains why a node is not serving.
 //! - [`LayoutManager`] runs Paxos on the next layout and publishes a [`LayoutSnapshot`].
 //! - [`AutoLayout`] proposes the changes that need no operator.
+//! - `Fleet` removes the crashed members of an in-memory fleet, and closes its stores after a loss.
 //! - [`InFlightOps`] tracks writes, so that a layout is acked only when none uses an older one.
 //! - [`Gossiper`] spreads node metadata, and [`BucketSettingsManager`] the bucket settings that need no consensus.
 //! - [`restore`] turns a store from a snapshot into a member of a new cluster.
@@ -20,6 +21,7 @@ mod confirmations;
 mod consensus;
 mod context;
 mod fences;
+mod fleet;
 mod gossiper;
 mod in_flight;
 mod join_wait;
@@ -32,6 +34,7 @@ mod node_metadata;
 mod reachability;
 mod releases;
 mod restored;
+mod seed_lookup;
 mod seeds;
 mod transfer_activity;
 
@@ -43,6 +46,8 @@ pub use checkpoints::resume_key;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
 pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};
+pub(crate) use fleet::{Fleet, FleetMemory, StoresClosed};
+pub use fleet::{FleetOptions, OnDataLoss};
 pub(crate) use gossiper::MAX_STRANDED_BUCKETS;
 pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};
 pub use in_flight::{InFlightGuard, InFlightOps, QuorumGuard};

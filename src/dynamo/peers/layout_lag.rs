@@ -41,12 +41,20 @@ impl UpSet {
 }
 
 impl Peers {
+    /// Lets any member be the next one to report a newer layout.
+    pub(crate) fn forget_newer_layout(&self) {
+        self.inner.ahead.send_if_modified(|known| {
+            *known = None;
+            false
+        });
+    }
+
     /// Notifies subscribers if a node of this cluster reports a layout version newer than the local one.
     pub(crate) fn record_peer_layout_version(&self, from: &Hello, head: u64) {
         let chain = self.inner.chain.load();
         let Some(chain) = chain.as_ref().filter(|chain| head > chain.newest().version()) else { return };
         let is_member = member_of(chain, from.store).is_some();
-        if !is_member && from.cluster != Some(chain.newest().cluster()) {
+        if !is_member && from.cluster != Some(chain.newest().handshake_id()) {
             return;
         }
         {

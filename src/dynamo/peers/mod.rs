@@ -321,8 +321,9 @@ impl Peers {
         self.serve();
     }
 
-    /// Drops the request handlers. Further requests are rejected.
+    /// Drops the request handlers. Further requests are rejected, and none is sent to a member.
     pub fn close(&self) {
+        self.inner.chain.store(None);
         self.inner.services.store(None);
         self.inner.extensions.store(Arc::default());
     }
@@ -477,6 +478,13 @@ impl Peers {
         &self.inner.seen
     }
 
+    /// Drops the record of the stores that the cluster has removed.
+    pub(crate) async fn forget_removed_stores(&self) {
+        let Some(chain) = self.inner.chain.load_full() else { return };
+        // After a failure, the next call finds the same stores.
+        let _ = self.inner.seen.forget(&self.inner.replica, chain.removed_stores()).await;
+    }
+
     /// Sets the status flags sent in this node's heartbeats.
     pub fn set_flags(&self, flags: PeerFlags) {
         self.inner.flags.store(Arc::new(flags));
@@ -551,6 +559,11 @@ impl Peers {
         budget: Duration,
     ) -> BoxFuture<'static, Result<crate::platform::transport::CallResponse, CallError>> {
         self.inner.transport.call(address, expect, Request::new(body), budget)
+    }
+
+    /// Looks up all addresses of a name, if the transport can.
+    pub(crate) fn resolve(&self, name: &str) -> Option<BoxFuture<'static, std::io::Result<Vec<String>>>> {
+        self.inner.transport.resolve(name)
     }
 
     /// Returns a handle that attaches `trace` to its requests.

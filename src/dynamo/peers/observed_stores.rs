@@ -4,9 +4,9 @@
 //! generation, the same generation with another boot nonce, or higher progress. A run is flushed before it is
 //! confirmed; progress lags by up to one heartbeat.
 //!
-//! Bound: one entry per store that was ever a member.
+//! Bound: one entry per store that was ever a member. A fleet drops those of removed stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 use std::time::Duration;
 
@@ -41,6 +41,10 @@ pub struct ObservedStores {
     answered: Mutex<BTreeMap<StoreId, (u64, Mono)>>,
     /// Held during a flush, so memory and disk are updated in the same order.
     flushing: tokio::sync::Mutex<()>,
+}
+
+fn key_of(store: StoreId) -> Bytes {
+    [PREFIX, &store.as_bytes()[..]].concat().into()
 }
 
 impl ObservedStores {
@@ -123,9 +127,17 @@ impl ObservedStores {
         }
         let mut value = BytesMut::with_capacity(24);
         [after.generation, after.boot, after.progress].into_iter().for_each(|number| value.put_u64(number));
-        let key = Bytes::from([PREFIX, &store.as_bytes()[..]].concat());
-        replica.persist_meta(vec![(key, value.freeze())]).await?;
+        replica.persist_meta(vec![(key_of(store), value.freeze())]).await?;
         change(self.observations.lock().entry(store).or_default());
+        Ok(())
+    }
+
+    /// Drops the observations of stores that can never return.
+    pub(super) async fn forget(&self, replica: &Replica, removed: &BTreeSet<StoreId>) -> Result<(), ReplicaError> {
+        self.answered.lock().retain(|store, _| !removed.contains(store));
+        let stores: Vec<StoreId> = self.observations.lock().keys().copied().filter(|it| removed.contains(it)).collect();
+        replica.delete_meta(stores.iter().copied().map(key_of).collect()).await?;
+        self.observations.lock().retain(|store, _| !stores.contains(store));
         Ok(())
     }
 

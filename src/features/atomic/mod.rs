@@ -105,6 +105,11 @@ struct Inner {
 }
 
 impl Proposer {
+    /// Frees the cached pages of a node that has stopped.
+    pub(crate) fn clear(&self) {
+        self.inner.pages.cache.clear();
+    }
+
     /// Creates the proposer, and registers the handlers for votes and forwarded operations.
     pub(crate) fn start(context: &NodeContext, coordinator: &Coordinator, page_cache_bytes: usize) -> Self {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;

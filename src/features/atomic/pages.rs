@@ -25,7 +25,7 @@ const MAX_LARGE_REQUESTS: usize = 2;
 
 /// The state that a node's loaders share.
 pub(super) struct PageMemory {
-    cache: Arc<PageCache>,
+    pub(super) cache: Arc<PageCache>,
     large_requests: Arc<Semaphore>,
 }
 

@@ -185,6 +185,11 @@ impl Cache {
         self.missed_writes.lock()
     }
 
+    /// Frees all entries of a node that has stopped.
+    pub(crate) fn clear(&self) {
+        self.table.memory.clear();
+    }
+
     /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.
     pub(crate) fn maintain(&self) {
         let (now, catalog, memory) = (self.env.clock.now(), self.catalog(), &self.table.memory);

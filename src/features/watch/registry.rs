@@ -78,6 +78,11 @@ impl<T> Registry<T> {
         Some(value)
     }
 
+    pub(super) fn clear(&self) {
+        self.slots.write().clear();
+        self.len.store(0, SeqCst);
+    }
+
     /// Drops the values that have been unused for [`IDLE_TIME`].
     pub(super) fn drop_idle(&self, now: Mono) {
         let mut slots = self.slots.write();

@@ -110,6 +110,12 @@ impl Watches {
         self.waiters.for_each(Waiters::wake_all);
     }
 
+    /// Frees the logs of a node that has stopped.
+    pub(crate) fn clear(&self) {
+        self.sources.clear();
+        self.subscriptions.clear();
+    }
+
     /// Frees the state of buckets that are no longer watched, and updates the gauges.
     pub(crate) fn maintain(&self) {
         let (Self { sources, subscriptions, .. }, now, mut bytes) = (self, self.env.clock.now(), 0);

@@ -27,8 +27,18 @@ pub trait LayoutAdmin: Send + Sync {
     fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
     /// Removes lost members without consensus. For a cluster that has lost a majority of its Paxos acceptors.
     fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
+    /// Reopens the store buckets of a fleet that may have lost writes. Returns the layout in which they are open.
+    fn accept_loss(&self) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+        Box::pin(async { Err(not_a_fleet_error()) })
+    }
     /// Returns the progress of a long-running operation.
     fn operation(&self, id: &str) -> Result<OperationView, Error>;
+}
+
+pub(crate) fn not_a_fleet_error() -> Error {
+    let detail = "this cluster is not a fleet (cluster.ephemeral), so it never closes its stores; to remove lost \
+        members, run `quorate layout skip`";
+    Error::refused(crate::kv::ErrorCode::LayoutRefused, detail)
 }
 
 /// Requested layout changes. Members are identified by name, node ID or store ID.

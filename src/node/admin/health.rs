@@ -7,7 +7,7 @@ use super::faults::active_faults;
 use super::labels;
 use super::layout::LayoutOperations;
 use super::workers::scrub_view;
-use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot, StoresClosed};
 use crate::dynamo::peers::{PeerFlags, PeerStatus, UpSet};
 use crate::dynamo::repair::{Transfers, Worker};
 use crate::kv::admin::plans::{awaited_name, quoted};
@@ -25,6 +25,8 @@ use crate::protocol::types::{Bucket, StoreId};
 const SLOW_CHANGE_THRESHOLD: Duration = Duration::from_secs(60);
 /// Time that a peer must be up before conditions that are normal at startup are reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
+/// A tenth of the removed stores that a layout history can hold.
+const MANY_FORMER_MEMBERS: usize = 100_000;
 
 #[derive(Default)]
 struct Warnings(Vec<HealthWarning>);
@@ -71,8 +73,30 @@ impl HealthCheck<'_> {
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
             self.check_layout_changes(&snapshot, &mut list);
             check_redundancy(&snapshot, &mut list);
+            self.check_fleet(&snapshot, &mut list);
         }
         list.0
+    }
+
+    fn check_fleet(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        let Some(fleet) = &self.node.fleet else { return };
+        match fleet.check_stores(|_| true) {
+            Ok(()) => {}
+            Err(closed @ StoresClosed::DataLost) => {
+                list.add_with_command("data_lost", closed.to_string(), "quorate layout accept-data-loss");
+            }
+            Err(closed @ StoresClosed::Fenced(_)) => {
+                list.add_with_command("no_majority_contact", closed.to_string(), "quorate members");
+            }
+        }
+        let former = snapshot.chain.removed_stores().len();
+        if former >= MANY_FORMER_MEMBERS {
+            let text = format!(
+                "this fleet remembers {former} former members, and cannot work with more than a million; replace it \
+                 with a fleet of another cluster.name"
+            );
+            list.add("many_former_members", text);
+        }
     }
 
     /// Warns about stalled layout changes, members without partitions, and partitions with too few available replicas.

@@ -15,7 +15,7 @@ use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalO
 use crate::dynamo::replica::range_of;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
-    PlanRequest, PlanView, SkipRequest,
+    PlanRequest, PlanView, SkipRequest, not_a_fleet_error,
 };
 use crate::kv::admin::plans::{
     PlanCache, change_started, committable, conflict, operation_id, parse_operation, plan_view, quoted, refused,
@@ -23,7 +23,7 @@ use crate::kv::admin::plans::{
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
 use crate::kv::admin::{ChangeView, LayoutAdmin};
-use crate::kv::{Error, ErrorCode, ErrorReason, date};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, date};
 use crate::node::Node;
 use crate::node::buckets::stranded;
 use crate::node::state::NodeState;
@@ -203,6 +203,10 @@ impl LayoutAdmin for Node {
         Box::pin(self.inner.layouts.append_forced(request))
     }
 
+    fn accept_loss(&self) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+        Box::pin(self.inner.layouts.accept_loss())
+    }
+
     fn operation(&self, id: &str) -> Result<OperationView, Error> {
         self.inner.layouts.operation(id)
     }
@@ -245,6 +249,24 @@ impl LayoutOperations {
         let plan = self.make_plan(PlanRequest { remove: members, ..PlanRequest::default() })?;
         let version = plan.next.version();
         self.propose(plan, CommitRequest { version, force, accept_data_loss }).await
+    }
+
+    /// Commits the layout in which these members hand over their partitions.
+    pub(crate) async fn decommission(&self, stores: Vec<StoreId>) -> Result<LayoutChangeStarted, Error> {
+        let leave = stores.iter().map(ToString::to_string).collect();
+        let plan = self.make_plan(PlanRequest { leave, ..PlanRequest::default() })?;
+        let version = plan.next.version();
+        self.propose(plan, CommitRequest { version, force: false, accept_data_loss: false }).await
+    }
+
+    pub(crate) async fn accept_loss(&self) -> Result<LayoutChangeStarted, Error> {
+        let fleet = self.node.fleet.as_ref().ok_or_else(not_a_fleet_error)?;
+        self.serving_layouts()?;
+        match fleet.accept_loss().await {
+            Ok(layout) => Ok(change_started(&layout)),
+            Err(reason @ ProposeError::NotServing) => Err(Error::refused(ErrorCode::NotServing, reason.to_string())),
+            Err(reason) => Err(Error::new(ErrorCode::Undecided, Outcome::Unknown, reason.to_string())),
+        }
     }
 
     async fn abort(&self, request: AbortRequest) -> Result<LayoutChangeStarted, Error> {

@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::fleet;
+use super::rejoin::{self, Host};
 use super::startup::{self, NodeParts};
+use crate::dynamo::cluster::FleetMemory;
 use crate::dynamo::replica::Reserve;
 use crate::node::admin::faults::FaultInjection;
 use crate::node::{Config, ConfigError, FaultHost, MemoryShares, Node, NodeOptions, ResourceOptions, StartError};
@@ -31,6 +34,8 @@ pub struct Builder {
     insecure: bool,
     /// Whether [`Builder::cache_size`] was called.
     fixed_cache_size: bool,
+    /// Whether the number of partitions is explicit, even if it is the default.
+    pub(crate) fixed_partitions: bool,
     /// Whether the advertised peer address is explicit. Otherwise it follows the listen address.
     pub(crate) fixed_peer_address: bool,
     /// Whether the advertised client address is explicit.
@@ -148,7 +153,26 @@ impl Builder {
         self
     }
 
-    /// Sets the peer addresses through which the node creates or joins its cluster. Use the same list on every node.
+    /// Makes the cluster a fleet, whose members keep their data in memory, leave on shutdown, are removed after a crash
+    /// and rejoin by themselves. Call it after [`Builder::options`]; [`NodeOptions::fleet`] has further settings.
+    ///
+    /// A member without a name is named after its address. If the number of partitions is the default, it becomes 128.
+    #[must_use]
+    pub fn ephemeral(mut self, ephemeral: bool) -> Self {
+        self.options.fleet.ephemeral = ephemeral;
+        self
+    }
+
+    /// Sets the number of nodes that must be listed by the seeds, and answer, before they create a cluster. The default
+    /// is the number of seeds, or 3 in a fleet.
+    #[must_use]
+    pub fn bootstrap_expect(mut self, nodes: usize) -> Self {
+        self.config.node.bootstrap_expect = Some(nodes);
+        self
+    }
+
+    /// Sets the peer addresses through which the node creates or joins its cluster. Use the same list on every node. For
+    /// a DNS name that lists several nodes, also set [`Builder::bootstrap_expect`].
     #[must_use]
     pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.config.node.seeds = seeds.into_iter().map(Into::into).collect();
@@ -293,6 +317,9 @@ impl Builder {
     /// Starts the node. It bootstraps or joins its cluster in the background; see [`Node::wait_until_serving`].
     pub async fn start(mut self) -> Result<Node, StartError> {
         self.derive_peer_address()?;
+        if self.options.fleet.ephemeral {
+            self.prepare_fleet()?;
+        }
         self.config.check()?;
         #[cfg(feature = "http")]
         let listeners = self.bind_listeners().await?;
@@ -300,6 +327,17 @@ impl Builder {
         #[cfg(feature = "http")]
         listeners.serve(&node);
         Ok(node)
+    }
+
+    fn prepare_fleet(&mut self) -> Result<(), ConfigError> {
+        if self.storage.is_some() {
+            return Err(ConfigError::new("cluster.ephemeral", "cannot be used with a custom storage engine"));
+        }
+        #[cfg(feature = "rocksdb")]
+        self.data_dir.as_deref().map_or(Ok(()), fleet::check_no_store)?;
+        self.data_dir = None;
+        fleet::apply_defaults(&mut self.config, self.fixed_partitions);
+        Ok(())
     }
 
     /// Advertises the peer listen address, unless another was set.
@@ -363,6 +401,12 @@ impl Builder {
         if self.host.is_some() {
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         }
+        let stores = Stores {
+            env: env.clone(),
+            memory_limit: self.options.resources.memory_store_limit(),
+            flush_delay: self.flush_delay.clone(),
+        };
+        let mut in_memory = None;
         let storage = match (self.storage, self.data_dir) {
             (Some(storage), _) => storage,
             (None, Some(path)) => {
@@ -371,19 +415,13 @@ impl Builder {
                 let node = &self.config.node;
                 open_storage(&path, node.block_cache, &self.options.resources, node.disk_reserve, self.snapshots_dir)?
             }
-            (None, None) => Arc::new(
-                MemoryStorage::ephemeral(Arc::clone(&env.entropy))
-                    .with_limit(self.options.resources.memory_store_limit()),
-            ),
+            (None, None) => Arc::clone(in_memory.insert(stores.in_memory())) as _,
         };
         if storage.has_memory_limit() {
             // The store has the record cache's share of the budget.
             self.config.node.record_cache = 0;
         }
-        let storage: Arc<dyn Storage> = match self.flush_delay.clone() {
-            Some(delay) => Arc::new(DelayedStorage { store: storage, delay, clock: Arc::clone(&env.clock) }),
-            None => storage,
-        };
+        let storage = stores.wrap(storage);
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
@@ -413,15 +451,42 @@ impl Builder {
             FaultInjection { links, clock, disk, host }
         });
         let transport = fault_injection.as_ref().map_or(transport, |injection| Arc::clone(&injection.links) as _);
-        startup::start(NodeParts {
-            env,
+        let fleet_store = in_memory.filter(|_| self.options.fleet.ephemeral);
+        let node = startup::start(NodeParts {
+            host: Host::new(&env),
             config: self.config,
             options: self.options,
             security,
             storage,
             transport,
             fault_injection,
-        })
+            fleet_memory: FleetMemory::default(),
+        })?;
+        if let Some(store) = fleet_store {
+            rejoin::supervise(&node, store, stores);
+        }
+        Ok(node)
+    }
+}
+
+/// The factory of a node's stores. A fleet's member needs a new one for each rejoin.
+pub(super) struct Stores {
+    env: Env,
+    memory_limit: Option<usize>,
+    flush_delay: Option<Arc<FlushDelay>>,
+}
+
+impl Stores {
+    pub(super) fn in_memory(&self) -> Arc<MemoryStorage> {
+        Arc::new(MemoryStorage::ephemeral(Arc::clone(&self.env.entropy)).with_limit(self.memory_limit))
+    }
+
+    /// Adds the injected flush delay, if any.
+    pub(super) fn wrap(&self, store: Arc<dyn Storage>) -> Arc<dyn Storage> {
+        match self.flush_delay.clone() {
+            Some(delay) => Arc::new(DelayedStorage { store, delay, clock: Arc::clone(&self.env.clock) }),
+            None => store,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::dynamo::coordinator::CoordinatorLimits;
 use crate::dynamo::replica::Reserve;
 use crate::platform::storage::Durability;
 use crate::protocol::quorum::Level;
+use crate::protocol::ring::bootstrap::max_initial_members;
 
 /// Settings shared by all nodes of a cluster. Peers compare them in the handshake.
 #[derive(Clone, PartialEq, Eq)]
@@ -82,7 +83,8 @@ pub struct NodeConfig {
     /// Peer addresses for bootstrapping or joining the cluster; use the same list on all nodes. Empty means a
     /// single-node cluster.
     pub seeds: Vec<String>,
-    /// Number of nodes needed to bootstrap the cluster. Defaults to the number of seeds.
+    /// Number of nodes needed to bootstrap the cluster. Defaults to the number of seeds, or 3 in a fleet. It may exceed
+    /// that number if a seed's name has several addresses.
     pub bootstrap_expect: Option<usize>,
     /// The durability that a write has when it is acknowledged.
     pub durability: Durability,
@@ -340,7 +342,7 @@ impl NodeConfig {
         }
         let seeds = self.seeds.len();
         match self.bootstrap_expect {
-            Some(expect) if expect == 0 || expect > seeds.max(1) => {
+            Some(expect) if expect == 0 || expect > max_initial_members(&self.seeds) => {
                 let problem = format!("must be 1 to the number of node.seeds ({seeds}), got {expect}");
                 Err(ConfigError::new("node.bootstrap_expect", problem).conflicting_with("node.seeds"))
             }

@@ -78,7 +78,7 @@ pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline:
     let mut buckets = spec.buckets.values().chain([&spec.default_bucket]);
     let has_non_owners = snapshot.chain.live().len() > 1
         || buckets.any(|settings| settings.effective_n(layout) < layout.members().len());
-    if !has_non_owners || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
+    if !has_non_owners || node.is_leaving.get() || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
         return;
     }
     let deadline = deadline.min(env.clock.now() + NOTICE_TIMEOUT);

@@ -7,11 +7,13 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use crate::node::admin::backups::BackupRequests;
 use crate::node::admin::view::report_of;
-use crate::node::{Node, StartError};
+use crate::node::{Node, NodeServices, StartError};
 use crate::protocol::types::Setting;
+use crate::protocol::types::sync::Mutex;
 use crate::server::http::{
     AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured,
 };
@@ -27,7 +29,7 @@ const MIN_ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ADMIN_CONNECTIONS: usize = 64;
 
 /// Addresses and limits of the HTTP listeners. A listener without an address stays closed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ListenerConfig {
     pub(crate) client: Option<String>,
     pub(crate) admin: Option<String>,
@@ -51,6 +53,7 @@ async fn bind(address: Option<&str>) -> Result<Option<TcpListener>, StartError> 
 }
 
 /// Sockets that are bound but not yet served.
+#[derive(Default)]
 pub(super) struct BoundListeners {
     config: ListenerConfig,
     client: Option<TcpListener>,
@@ -63,6 +66,20 @@ impl BoundListeners {
         self.client.as_ref()?.local_addr().ok()
     }
 
+    /// Returns further handles to the same sockets.
+    fn try_clone(&self) -> std::io::Result<Self> {
+        let clone = |socket: &Option<TcpListener>| {
+            let duplicate = |socket| TcpListener::from_std(socket2::SockRef::from(socket).try_clone()?.into());
+            socket.as_ref().map(duplicate).transpose()
+        };
+        Ok(Self {
+            config: self.config.clone(),
+            client: clone(&self.client)?,
+            admin: clone(&self.admin)?,
+            redis: clone(&self.redis)?,
+        })
+    }
+
     /// Serves `node` on the sockets until it shuts down.
     pub(crate) fn serve(self, node: &Node) {
         // Another member's admin listener may collect the report, even if this node has no listener.
@@ -71,7 +88,10 @@ impl BoundListeners {
         if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }
-        let (env, metrics, cluster) = (node.env(), node.metrics(), &node.config().cluster);
+        let spare = node.inner.state.fleet.as_ref().and_then(|_| {
+            self.try_clone().inspect_err(|error| warn!(%error, "this node's listeners will not survive a rejoin")).ok()
+        });
+        let (env, metrics, cluster) = (&node.inner.state.env, node.metrics(), &node.config().cluster);
         let max_value = node.config().node.max_value;
         let listeners = node.inner.listeners.get_or_init(|| Listeners {
             client_addr: self.client_addr(),
@@ -84,6 +104,7 @@ impl BoundListeners {
             responses: ResponseBudget::new(node.options().resources.responses, env.clone(), Arc::clone(metrics)),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
+            spare: Mutex::new(spare),
         });
         if let Some(admin) = listeners.admin_addr {
             let advertised = &node.config().node.client_address;
@@ -156,6 +177,8 @@ pub(crate) struct Listeners {
     responses: Arc<ResponseBudget>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    /// In a fleet, the handles that keep the ports open during a rejoin.
+    spare: Mutex<Option<BoundListeners>>,
 }
 
 fn client_limits(node: &Node, limits: ServeLimits) -> ServeLimits {
@@ -188,15 +211,29 @@ fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr
 #[cfg(feature = "cli")]
 pub(crate) fn set_http_limits(node: &Node, requests: RequestLimits, connections: ServeLimits) {
     let Some(listeners) = node.inner.listeners.get() else { return };
+    if let Some(spare) = &mut *listeners.spare.lock() {
+        spare.config = ListenerConfig { requests, connections, ..spare.config.clone() };
+    }
     listeners.requests.set(requests);
     listeners.responses.set_limit(node.options().resources.responses);
     listeners.clients.set(client_limits(node, connections));
     listeners.admins.set(admin_limits(connections));
 }
 
+/// Returns the sockets that a fleet's member has kept open.
+pub(super) fn take_over(services: &NodeServices) -> BoundListeners {
+    services.listeners.get().and_then(|listeners| listeners.spare.lock().take()).unwrap_or_default()
+}
+
+/// Like [`stop_serving`], and frees the ports.
+pub(super) async fn close_listeners(services: &NodeServices, drain: Duration) {
+    drop(take_over(services));
+    stop_serving(services, drain).await;
+}
+
 /// Stops accepting connections, and closes the open ones when their requests finish or after `drain`.
-pub(super) async fn stop_listeners(node: &Node, drain: Duration) {
-    let Some(listeners) = node.inner.listeners.get() else { return };
+pub(super) async fn stop_serving(services: &NodeServices, drain: Duration) {
+    let Some(listeners) = services.listeners.get() else { return };
     for limits in [&listeners.clients, &listeners.admins] {
         limits.set(ServeLimits { drain, ..limits.get() });
     }

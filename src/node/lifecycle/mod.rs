@@ -5,13 +5,16 @@ mod availability;
 pub(super) mod builder;
 pub(super) mod config;
 pub(super) mod drain;
+mod fleet;
 mod housekeeping;
+pub(super) mod leave;
 #[cfg(feature = "http")]
 pub(super) mod listeners;
 mod margin;
 pub(super) mod options;
 pub(super) mod readiness;
 pub(super) mod reconfigure;
+pub(super) mod rejoin;
 mod relocation;
 pub(super) mod resources;
 mod security;

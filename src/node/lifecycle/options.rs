@@ -1,7 +1,7 @@
 //! Settings of a node's optional features.
 
 use crate::features::cache::CacheOptions;
-use crate::node::{ChangeLogOptions, ConfigError, ResourceOptions};
+use crate::node::{ChangeLogOptions, ConfigError, FleetOptions, ResourceOptions};
 use crate::platform::security::{AccessOptions, TlsOptions};
 use crate::protocol::pacing::SampleRate;
 
@@ -15,6 +15,8 @@ pub struct NodeOptions {
     pub cache: CacheOptions,
     /// Retention of the change logs.
     pub changes: ChangeLogOptions,
+    /// Whether the cluster is a fleet, and how it treats crashed members.
+    pub fleet: FleetOptions,
     /// TLS for the listeners and peer connections.
     pub tls: TlsOptions,
     /// Tokens and browser origins for the listeners.
@@ -38,7 +40,7 @@ impl NodeOptions {
         if let Some((setting, problem)) = self.redis.problem() {
             return Err(ConfigError::new(setting, problem));
         }
-        if let Some((setting, problem)) = self.changes.problem() {
+        if let Some((setting, problem)) = self.changes.problem().or_else(|| self.fleet.problem()) {
             return Err(ConfigError::new(setting, problem));
         }
         self.resources.check()

@@ -3,19 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::drain;
-use crate::node::Node;
+use super::{drain, leave};
 use crate::node::state::NodeState;
+use crate::node::{Node, NodeServices};
+use crate::platform::env::Bug;
 use crate::platform::storage::StorageError;
 
+/// Time in which responses can still leave an abrupt stop, such as that to a kill request.
+#[cfg(feature = "http")]
+const LAST_RESPONSE_TIME: Duration = Duration::from_millis(100);
+
 pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StorageError> {
-    let node = &handle.inner.state;
+    handle.inner.host.supervisor.shutdown().await;
+    let services = &*handle.inner;
+    let node = &services.state;
     end_disk_faults(node);
-    drain::begin(node);
     let clock = Arc::clone(&node.env.clock);
     let give_up = clock.now() + timeout;
+    let must_leave =
+        node.fleet.is_some() && !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
+    let left = if must_leave { leave::leave_fleet(services, timeout).await } else { Ok(()) };
+    drain::begin(node);
     #[cfg(feature = "http")]
-    super::listeners::stop_listeners(handle, timeout).await;
+    super::listeners::close_listeners(services, give_up.since(clock.now())).await;
     drain::wait_until_peers_stop_forwarding(node, give_up).await;
     while node.coordinator.in_flight() > 0 && clock.now() < give_up {
         clock.sleep(Duration::from_millis(5)).await;
@@ -24,20 +34,40 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), Storage
     node.peers.close();
     let flushed = node.replica.shutdown(true).await;
     node.env.tasks.shutdown().await;
-    flushed
+    services.host.env.tasks.shutdown().await;
+    left.and(flushed)
+}
+
+/// Stops and empties the services of a node that will rejoin its fleet. Its transport and sockets stay open.
+pub(super) async fn retire(services: &NodeServices) {
+    let node = &services.state;
+    drain::begin(node);
+    node.env.tasks.cancel();
+    node.peers.close();
+    #[cfg(feature = "http")]
+    super::listeners::stop_serving(services, LAST_RESPONSE_TIME).await;
+    // Only writing the clean shutdown marker can fail.
+    let _unmarked = node.replica.shutdown(false).await;
+    node.env.tasks.shutdown().await;
+    node.cache.clear();
+    node.watches.clear();
+    node.proposer.clear();
 }
 
 pub(crate) async fn crash(handle: &Node) {
+    let host = &handle.inner.host;
+    host.env.tasks.cancel();
+    host.supervisor.shutdown().await;
     let node = &handle.inner.state;
-    node.env.tasks.cancel();
     end_disk_faults(node);
     #[cfg(feature = "http")]
-    super::listeners::stop_listeners(handle, Duration::from_millis(100)).await; // Lets the response to a kill request leave.
+    super::listeners::close_listeners(&handle.inner, LAST_RESPONSE_TIME).await;
     node.transport.shutdown().await;
     node.peers.close();
     // Only writing the clean shutdown marker can fail.
     let _unmarked = node.replica.shutdown(false).await;
     node.env.tasks.shutdown().await;
+    host.env.tasks.shutdown().await;
 }
 
 /// Ends disk faults permanently, so that a hung storage thread can stop.

@@ -9,11 +9,12 @@ use tracing::{error, info};
 use super::housekeeping::{self, HOUSEKEEPING_INTERVAL};
 use super::readiness::ReadinessMonitor;
 use super::reconfigure::Reloader;
+use super::rejoin::{CurrentServices, Host};
 use super::relocation::announce_address;
 use super::workers::{Workers, configure_workers};
 use crate::dynamo::cluster::{
-    BootstrapOptions, BucketSettingsManager, ClusterService, Gossiper, JoinState, LayoutManager, NodeContext,
-    stored_chain,
+    BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
+    NodeContext, stored_chain,
 };
 use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::dynamo::peers::{Peers, Services};
@@ -78,17 +79,19 @@ pub enum StartError {
 
 /// The inputs from which a node is built.
 pub(crate) struct NodeParts {
-    pub(crate) env: Env,
+    pub(crate) host: Host,
     pub(crate) config: Config,
     pub(crate) options: NodeOptions,
     pub(crate) security: Arc<Security>,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fault_injection: Option<FaultInjection>,
+    pub(crate) fleet_memory: FleetMemory,
 }
 
 /// Starts a node. It joins its cluster in the background.
 pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
+    let host = parts.host.clone();
     let state = Arc::new(assemble(parts)?);
     let catalog = Catalog::new(&state);
     let bucket_changes = Arc::new(BucketChanges::new(&state, &catalog));
@@ -101,6 +104,8 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
         snapshots: SnapshotOperations::new(&state),
         #[cfg(feature = "http")]
         listeners: OnceLock::new(),
+        host,
+        successor: OnceLock::new(),
         state: Arc::clone(&state),
         catalog,
         bucket_changes,
@@ -108,12 +113,16 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
     state.env.tasks.spawn(join_and_serve(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::run(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::monitor_disk(Arc::clone(&state)));
-    Ok(Node { inner: services })
+    Ok(Node { inner: CurrentServices(services) })
 }
 
 /// Opens the store, and connects the components to each other and to the transport.
 fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
-    let NodeParts { env, config, options: node_options, security, storage, transport, fault_injection } = parts;
+    let NodeParts { host, config, options: node_options, security, storage, transport, fault_injection, fleet_memory } =
+        parts;
+    let is_fleet = node_options.fleet.ephemeral;
+    // A rejoin stops these tasks, but not those of the transport.
+    let env = if is_fleet { Env { tasks: host.env.tasks.child(), ..host.env } } else { host.env };
     config.check()?;
     let metrics = Arc::new(Metrics::new());
     let Config { cluster, node } = &config;
@@ -127,7 +136,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let options = replica_options(&config);
     let replica = Replica::start(&env, storage, Arc::clone(&identity), &metrics, &options)?;
     replica.limit_queued_writes(node_options.resources.queued_writes());
-    let hello = hello(&config, &identity);
+    let hello = hello(&config, is_fleet, &identity);
     let drift = cluster.max_clock_drift;
     let peers = Peers::new(&env, Arc::clone(&transport), replica.clone(), hello, Arc::clone(&metrics), drift)?;
     let layout_manager = LayoutManager::new(&env, replica.clone(), peers.clone(), Arc::clone(&metrics));
@@ -141,7 +150,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     coordinator.limit_read_memory(node_options.resources.responses);
     let auto_join = Setting::from(node.auto_join);
     let options = bootstrap_options(&config, &identity, auto_join.clone());
-    let cluster_service = ClusterService::new(&env, peers.clone(), layout_manager.clone(), options);
+    let memory = is_fleet.then_some(&fleet_memory);
+    let cluster_service = ClusterService::with_fleet(&env, peers.clone(), layout_manager.clone(), options, memory);
     let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
     let gossiper = Gossiper::new(
@@ -151,9 +161,13 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         layout_manager.clone(),
         buckets.clone(),
         Arc::clone(&metrics),
-        node.seeds.clone(),
+        // The seeds of a fleet can lead to another history, whose gossip and layout versions mean nothing here.
+        if is_fleet { Vec::new() } else { node.seeds.clone() },
     );
     let context = NodeContext::of(&layout_manager);
+    let is_leaving = Setting::from(false);
+    let fleet =
+        is_fleet.then(|| Fleet::new(&context, &cluster_service, node_options.fleet, is_leaving.clone(), fleet_memory));
     let cache = Cache::new(&context, &buckets, &node_options.cache)?;
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
@@ -202,6 +216,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         transport,
         keys: Mutex::new(None),
         draining: AtomicBool::new(false),
+        is_leaving,
+        fleet,
         draining_since: AtomicU64::new(0),
         busy: AtomicBool::new(false),
         cluster_service,
@@ -220,6 +236,8 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     let Some(layout) = node.cluster_service.bootstrap_or_join().await else { return };
     let me = node.replica.identity().store();
     node.derive_token_keys(&layout);
+    // This comes first, because the node may be removed before it has reached any member.
+    node.fleet.iter().for_each(Fleet::begin);
     let others: Vec<StoreId> =
         layout.members().iter().map(|member| member.store).filter(|store| *store != me).collect();
     if !announce_address(node).await {
@@ -276,7 +294,7 @@ fn replica_options(config: &Config) -> ReplicaOptions {
     }
 }
 
-fn hello(config: &Config, identity: &Identity) -> Hello {
+fn hello(config: &Config, is_fleet: bool, identity: &Identity) -> Hello {
     let node = &config.node;
     Hello {
         node: identity.node(),
@@ -291,7 +309,7 @@ fn hello(config: &Config, identity: &Identity) -> Hello {
         peer_address: node.peer_address.clone(),
         client_address: node.client_address.clone(),
         protocol: PROTOCOL,
-        settings: config.cluster_settings(),
+        settings: if is_fleet { super::fleet::settings_hash(config) } else { config.cluster_settings() },
         defaults: config.cluster_defaults(),
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::cache::check_cached_operation;
 use super::elements;
+use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
 use super::store::with_trace_id;
 use crate::datatypes::atomic::{Action, Applied, Operation, Register};
@@ -36,7 +37,11 @@ impl AtomicRequests {
             check_cached_operation(&self.node, &cache, id, &plan)?;
         }
         let registers = Registers::new(&self.node.transactor, id.bucket.clone(), plan.timeout);
-        registers.with(plan.durable, plan.trace).apply(id, plan).await
+        let access = StoreAccess::at_majority(plan.operation.is_read(), plan.durable);
+        let admitted = access.admit(&self.node, &id.bucket)?;
+        let result = registers.with(plan.durable, plan.trace).apply(id, plan).await?;
+        admitted.confirm()?;
+        Ok(result)
     }
 
     /// Applies an operation that is a part of the current request.
@@ -60,7 +65,9 @@ impl AtomicRequests {
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
         if is_weak && options.floor.is_none() {
+            let admitted = StoreAccess::read(options).admit(&self.node, &id.bucket)?;
             let found = self.node.coordinator.get(id, options, None).await?;
+            admitted.confirm()?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
             state.entry.take_if(|entry| entry.is_expired(self.node.peers.corrected_wall_time()));
             let read = elements::assemble(self, id, state.into_read(), options.timeout).await?;

@@ -72,6 +72,6 @@ impl CacheKv for Node {
     }
 
     fn lease_env(&self) -> &Env {
-        &self.inner.state.env
+        &self.inner.host.env
     }
 }

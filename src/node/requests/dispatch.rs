@@ -10,6 +10,7 @@ use super::atomic::AtomicRequests;
 use super::cache::CacheRequests;
 use super::describe::{self, Response};
 use super::elements;
+use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, observe};
 use super::retry;
 use super::store::{PlainWrite, StoreRequests};
@@ -185,7 +186,9 @@ impl Requests {
 
     pub(crate) async fn changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
         self.node.wait_while_paused().await;
-        self.node.feeds.changes(self, bucket, options).await
+        let admitted = StoreAccess::at_majority(true, 0).admit(&self.node, &bucket)?;
+        let page = self.node.feeds.changes(self, bucket.clone(), options).await;
+        admitted.confirm().and(page)
     }
 }
 

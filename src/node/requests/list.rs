@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::dispatch::Requests;
 use super::elements;
+use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
@@ -41,6 +42,7 @@ pub(super) async fn list_range(
     let bytes =
         if range.has_small_pages(&options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES };
     let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
+    let admitted = StoreAccess::read_at(r).admit(node, bucket)?;
     let plan = ListPlan {
         bucket: bucket.clone(),
         prefix,
@@ -65,10 +67,12 @@ pub(super) async fn list_range(
     };
     let coordinator = &node.coordinator;
     if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
+        admitted.confirm()?;
         node.metrics.lists.keys.inc_by(keys.len() as u64);
         return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
     }
     let page = coordinator.list_keys(&plan, range, mode).await?;
+    admitted.confirm()?;
     let keys = page
         .keys
         .into_iter()

@@ -1,5 +1,6 @@
 //! Patches and deletes in buckets of counters, sets and maps.
 
+use super::fleet_gate::StoreAccess;
 use super::store::{StoreRequests, decode_floor, with_trace_id};
 use crate::dynamo::coordinator::{ClientWrite, SessionFloor, WritePlan};
 use crate::kv::mergeable::tokens_of;
@@ -22,6 +23,7 @@ impl StoreRequests {
         let keys = self.node.ensure_serving()?;
         let (id, options, rules) =
             (&request.id, &request.options, request.rules(self.catalog.rules_of(&request.id.bucket)));
+        let admitted = StoreAccess::write(options).admit(&self.node, &id.bucket)?;
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let clock = &self.node.env.clock;
@@ -61,6 +63,7 @@ impl StoreRequests {
                 }
             }
         }?;
+        admitted.confirm()?;
         let Some(object) = &wrote.object else {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };

@@ -7,6 +7,7 @@ mod cache_api;
 pub(super) mod describe;
 pub(super) mod dispatch;
 mod elements;
+mod fleet_gate;
 mod keyspace;
 mod list;
 mod mergeable;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::fleet_gate::StoreAccess;
 use crate::dynamo::coordinator::{ClientWrite, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::kv::admin::BucketRules;
 use crate::kv::mergeable::tokens_of;
@@ -40,7 +41,9 @@ impl StoreRequests {
     pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
+        let admitted = StoreAccess::read(options).admit(&self.node, &id.bucket)?;
         let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
+        admitted.confirm()?;
         self.sample_staleness(id, options, &found);
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
@@ -71,6 +74,7 @@ impl StoreRequests {
     ) -> Result<WriteAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         check_write(value.as_ref(), &options, rules.max_value)?;
+        let admitted = StoreAccess::write(&options).admit(&self.node, &id.bucket)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let (context_generation, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);
@@ -101,6 +105,7 @@ impl StoreRequests {
             trace: trace.map(|trace| trace.id),
         };
         let mut wrote = self.node.coordinator.write(id, ClientWrite { plan, first_attempt }).await?;
+        admitted.confirm()?;
         wrote.explain = with_trace_id(trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::atomic::AtomicRequests;
+use super::fleet_gate::StoreAccess;
 use super::retry;
 use crate::features::transactions::{self, Registers, Timing};
 use crate::kv::atomic::{Body, Output};
@@ -30,10 +31,14 @@ pub(super) async fn run(
 ) -> Result<Output, Error> {
     atomic.node.wait_while_paused().await;
     atomic.node.ensure_serving()?;
+    let admitted = StoreAccess::at_majority(body.is_read_only(), options.durable).admit(&atomic.node, bucket)?;
     locks::check_available(&atomic.node, bucket)?;
     let registers =
         Registers::new(&atomic.node.transactor, bucket.clone(), options.timeout).with_timing(options.timing);
-    transactions::run(&registers.with(options.durable, options.trace.map(|trace| trace.id)), &atomic.locks, body).await
+    let registers = registers.with(options.durable, options.trace.map(|trace| trace.id));
+    let output = transactions::run(&registers, &atomic.locks, body).await?;
+    admitted.confirm()?;
+    Ok(output)
 }
 
 pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionRequest) -> Result<TransactionAnswer, Error> {

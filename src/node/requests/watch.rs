@@ -54,6 +54,6 @@ impl WatchKv for Node {
     }
 
     fn watch_env(&self) -> &Env {
-        &self.inner.state.env
+        &self.inner.host.env
     }
 }

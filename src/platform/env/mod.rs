@@ -100,6 +100,8 @@ pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
     stopping: Arc<AtomicBool>,
+    /// The `stopping` flag of the set that this one is a part of, or else its own.
+    parent_stopping: Arc<AtomicBool>,
     /// Span that identifies the node in logs. Disabled if the process runs only one node.
     span: Span,
 }
@@ -114,7 +116,22 @@ impl Tasks {
     /// Creates a task set whose tasks run in `span`.
     #[must_use]
     pub fn in_span(span: Span) -> Self {
-        Self { tracker: TaskTracker::default(), stop: CancellationToken::default(), stopping: Arc::default(), span }
+        let stopping = Arc::default();
+        let parent_stopping = Arc::clone(&stopping);
+        Self { tracker: TaskTracker::default(), stop: CancellationToken::default(), stopping, parent_stopping, span }
+    }
+
+    /// Creates a set that is cancelled with this one, and can also be stopped alone. It cannot have children itself.
+    pub(crate) fn child(&self) -> Self {
+        Self {
+            stop: self.stop.child_token(),
+            parent_stopping: Arc::clone(&self.stopping),
+            ..Self::in_span(self.span.clone())
+        }
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.stop.is_cancelled()
     }
 
     /// Runs `future` until it ends or [`Tasks::cancel`] is called, whichever comes first.
@@ -126,6 +143,10 @@ impl Tasks {
     /// Not generic, so that tokio's task code is compiled once instead of for every caller.
     fn spawn_boxed(&self, future: BoxFuture<'static, ()>) {
         let (stop, stopping) = (self.stop.clone(), Arc::clone(&self.stopping));
+        let parent_stopping =
+            (!Arc::ptr_eq(&stopping, &self.parent_stopping)).then(|| Arc::clone(&self.parent_stopping));
+        let is_stopping =
+            move || [&stopping].into_iter().chain(&parent_stopping).any(|flag| flag.load(Ordering::Acquire));
         let future = future.instrument(self.span.clone());
         let task = async move {
             let (mut stop, mut future) = (pin!(stop.cancelled_owned()), pin!(future));
@@ -133,7 +154,7 @@ impl Tasks {
             // All of a node's tasks share the token and its locks. To avoid contention, poll it once to register the
             // waker, and again only after `stopping` is set.
             std::future::poll_fn(|cx| {
-                if (!listens || stopping.load(Ordering::Acquire)) && stop.as_mut().poll(cx).is_ready() {
+                if (!listens || is_stopping()) && stop.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(());
                 }
                 listens = true;

@@ -43,6 +43,24 @@ bugs! {
     /// A joiner votes from its second layout on, so that an abort removes it.
     JoinersVote = JOINERS_VOTE,
 
+    // Fleets
+    /// A member stops without handing over its data.
+    StopWithoutLeaving = STOP_WITHOUT_LEAVING,
+    /// A removal that may lose writes leaves the stores open.
+    RemoveDespiteRisk = REMOVE_DESPITE_RISK,
+    /// A member without a majority serves weak store requests.
+    NoFence = NO_FENCE,
+    /// A removed member does not join again.
+    NoRejoin = NO_REJOIN,
+    /// A member that does not answer counts as gone.
+    SilenceIsGone = SILENCE_IS_GONE,
+    /// A member adopts a forced layout that removes it.
+    AdoptForeignRemoval = ADOPT_FOREIGN_REMOVAL,
+    /// A member ignores other histories.
+    NoMeet = NO_MEET,
+    /// A process joins another history without closing its stores.
+    ForgetLoss = FORGET_LOSS,
+
     // Bucket changes
     /// A member acknowledges writes to a bucket after it has reported that bucket empty.
     IgnoreFence = IGNORE_FENCE,

@@ -34,6 +34,7 @@ mod changes;
 mod collections;
 mod compat;
 mod degradation;
+mod fleet;
 mod groups;
 mod hints;
 mod redis;
@@ -95,6 +96,7 @@ pub struct Metrics {
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
+    pub(crate) fleet: fleet::FleetMetrics,
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
@@ -141,6 +143,7 @@ impl Metrics {
             backups: backups::BackupMetrics::new(at),
             changes: changes::ChangeMetrics::new(at),
             degradation: degradation::DegradationMetrics::new(at),
+            fleet: fleet::FleetMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
             transactions: transactions::TransactionMetrics::new(at),
             collections: collections::CollectionMetrics::new(at),

@@ -324,6 +324,13 @@ impl MemoryStorage {
         self
     }
 
+    /// Frees the contents and their copies, and invalidates this handle.
+    pub(crate) fn erase(&self) {
+        let mut state = self.drive.write();
+        state.reset_to(Image::default());
+        state.copies.clear();
+    }
+
     fn is_open(&self, state: &State) -> Result<(), StorageError> {
         if state.opener == Some(self.opening) {
             Ok(())

@@ -270,6 +270,10 @@ impl Transport for FaultyTransport {
         })
     }
 
+    fn resolve(&self, address: &str) -> Option<BoxFuture<'static, std::io::Result<Vec<String>>>> {
+        self.shared.inner.resolve(address)
+    }
+
     fn set_secrets(&self, secrets: Secrets) {
         self.shared.inner.set_secrets(secrets);
     }

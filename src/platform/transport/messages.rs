@@ -12,6 +12,7 @@ pub mod buckets;
 pub(crate) mod changes;
 pub(crate) mod expiring_write;
 pub(crate) mod extension;
+pub(crate) mod fleet;
 pub mod gc;
 pub mod gossip;
 mod header;

@@ -70,6 +70,9 @@ impl Hello {
     }
 }
 
+/// The text by which [`CallError::NotSent`] reports a refused connection. The released type cannot gain a variant.
+pub(crate) const NO_LISTENER: &str = "Connection refused";
+
 /// Failure of a peer call. The variant shows whether the peer may have received the request.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CallError {
@@ -98,6 +101,11 @@ impl CallError {
     /// Returns whether the called address leads back to this node. A handshake refusal carries only its text.
     pub(crate) fn reached_self(&self) -> bool {
         matches!(self, Self::Rejected(text) if text.ends_with(&handshake::HandshakeError::Myself.to_string()))
+    }
+
+    /// Returns whether the called host has reported that nothing listens at the address.
+    pub(crate) fn found_no_listener(&self) -> bool {
+        matches!(self, Self::NotSent(text) if text.contains(NO_LISTENER))
     }
 
     /// Returns whether the peer definitely did not receive the request.
@@ -167,6 +175,12 @@ pub trait Transport: Send + Sync + 'static {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<CallResponse, CallError>>;
+
+    /// Looks up all addresses of a `host:port`. The default is `None`, for a transport without name resolution.
+    fn resolve(&self, address: &str) -> Option<BoxFuture<'static, std::io::Result<Vec<String>>>> {
+        let _ = address;
+        None
+    }
 
     /// Replaces the cluster secrets. Connections are reopened only if a secret was removed. Transports without
     /// authentication ignore this.

@@ -4,7 +4,7 @@
 //!
 //! - A node without seeds creates a single-node cluster immediately.
 //! - Otherwise only the first seed creates the cluster, from the first `bootstrap_expect` seeds, and only if *every*
-//!   seed answers, is empty and has the same seed list.
+//!   seed answers, is empty and has the same seed list. A fleet is created from all of them.
 //! - The other nodes wait. Once the cluster exists, one reply is enough to learn its layouts.
 //! - A layout is flushed before it is sent to any peer.
 //! - A node with data never creates a cluster.
@@ -17,8 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::layout::MEMBERS_MAX;
 use super::{BucketSettings, Chain, Grid, Layout, Member, planner};
-use crate::protocol::types::ClusterId;
+use crate::protocol::types::{ClusterId, Wall};
 
 pub use crate::protocol::ring::compat::bootstrap_aliases::*;
 
@@ -125,14 +126,26 @@ pub struct Bootstrap {
     chain: Option<Chain>,
     round: u64,
     probe_results: BTreeMap<String, ProbeResult>,
+    /// The time at which this round began, if the cluster is a fleet.
+    fleet_time: Option<Wall>,
 }
 
 impl Bootstrap {
     /// Creates the state machine from the data directory's contents and returns the first step.
     #[must_use]
     pub fn start(me: Member, params: BootstrapParams, directory: DirectoryContents) -> (Self, BootstrapStep) {
+        Self::start_with(me, params, directory, None)
+    }
+
+    /// Like [`Bootstrap::start`]. With `fleet_time`, the current time, a cluster that this node creates is a fleet.
+    pub(crate) fn start_with(
+        me: Member,
+        params: BootstrapParams,
+        directory: DirectoryContents,
+        fleet_time: Option<Wall>,
+    ) -> (Self, BootstrapStep) {
         let state = State::Fresh;
-        let mut this = Self { me, params, state, chain: None, round: 0, probe_results: BTreeMap::new() };
+        let mut this = Self { me, params, state, chain: None, round: 0, probe_results: BTreeMap::new(), fleet_time };
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
@@ -166,7 +179,7 @@ impl Bootstrap {
         }
         match expect {
             Some(0) => Some("bootstrap_expect must be at least 1, because it includes the first seed".into()),
-            Some(n) if n > seeds.len().max(1) => Some(format!(
+            Some(n) if n > max_initial_members(seeds) => Some(format!(
                 "bootstrap_expect is {n}, but there are {} seeds; all initial members must be seeds, so lower \
                  it or add seeds",
                 seeds.len()
@@ -181,8 +194,9 @@ impl Bootstrap {
     }
 
     /// Starts a new probe round with the seeds spelled as their nodes advertise them.
-    pub(crate) fn begin_round_with(&mut self, seeds: Vec<String>) -> BootstrapStep {
+    pub(crate) fn begin_round_with(&mut self, seeds: Vec<String>, now: Wall) -> BootstrapStep {
         self.params.seeds = seeds;
+        self.fleet_time = self.fleet_time.and(Some(now));
         self.begin_round()
     }
 
@@ -215,7 +229,9 @@ impl Bootstrap {
         if self.state != State::Fresh {
             return self.current_step();
         }
-        if round != self.round || !self.params.seeds.iter().any(|candidate| candidate == seed) {
+        // Any member can report the cluster.
+        let counts = matches!(result, ProbeResult::Ring(_)) || self.params.seeds.iter().any(|listed| listed == seed);
+        if round != self.round || !counts {
             return BootstrapStep::Wait { why: format!("the reply from seed {seed} arrived too late; probing again") };
         }
         if let ProbeResult::Ring(chain) = &result
@@ -269,7 +285,8 @@ impl Bootstrap {
 
     fn create_cluster(&mut self, members: Vec<Member>) -> BootstrapStep {
         let BootstrapParams { cluster_name, grid, replicas_max, default_bucket, .. } = &self.params;
-        match planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members) {
+        let layout = planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members);
+        match layout.and_then(|layout| self.fleet_time.into_iter().try_fold(layout, Layout::into_fleet)) {
             Ok(layout) => {
                 let chain = Chain::bootstrapped(layout);
                 self.begin_flush(chain.clone(), BootstrapStep::Found(chain))
@@ -289,6 +306,10 @@ impl Bootstrap {
             return wait(self.non_member_reason(chain));
         }
         let seeds = &self.params.seeds;
+        if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
+            let listed = seeds.join(", ");
+            return wait(format!("waiting for {expected} nodes (node.bootstrap_expect); the seeds lead to [{listed}]"));
+        }
         for (seed, result) in &self.probe_results {
             match result {
                 ProbeResult::Fresh { seeds: theirs, .. } if theirs != seeds => {
@@ -319,7 +340,7 @@ impl Bootstrap {
                 _ => return wait(format!("waiting for seed {seed}")),
             }
         }
-        members.truncate(self.params.bootstrap_expect.unwrap_or(seeds.len()));
+        members.truncate(self.params.bootstrap_expect.filter(|_| self.fleet_time.is_none()).unwrap_or(seeds.len()));
         self.create_cluster(members)
     }
 
@@ -369,6 +390,16 @@ pub fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static
         "this node was started without seeds and created a single-node cluster; set node.seeds on nodes that \
          should form one cluster",
     )
+}
+
+/// Returns whether a seed has a host name, which may have several addresses.
+pub(crate) fn is_name(seed: &str) -> bool {
+    seed.parse::<std::net::SocketAddr>().is_err()
+}
+
+/// Returns the highest number of nodes that these seeds can stand for.
+pub(crate) fn max_initial_members(seeds: &[String]) -> usize {
+    if seeds.iter().any(|seed| is_name(seed)) { MEMBERS_MAX } else { seeds.len().max(1) }
 }
 
 /// Returns whether `seeds` lists no other node. If wiped, such a node creates a new cluster instead of rejoining.
@@ -477,7 +508,7 @@ mod tests {
         assert_reason(&data.begin_round(), "refusing to join");
         assert_eq!(data.on_probe("n2:1"), ProbeAnswer::Busy);
 
-        let too_many = BootstrapParams { bootstrap_expect: Some(4), ..terms(ALL) };
+        let too_many = BootstrapParams { bootstrap_expect: Some(4), ..terms(&["[::1]:1", "[::2]:1", "[::3]:1"]) };
         assert_reason(
             &Bootstrap::start(member(1), too_many, DirectoryContents::Fresh).1,
             "bootstrap_expect is 4, but there are 3 seeds",

@@ -136,11 +136,14 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
 /// Rejects a change that removes the last region storing some bucket, since no node would receive its data.
 ///
 /// Call only after a complete layout, when the operator can add a region first. During a change dead members must
-/// remain skippable, so [`super::risk`] reports the bucket instead.
+/// remain skippable, so [`super::risk`] reports the bucket instead. A fleet cannot wait for an operator: it gives up
+/// caches, and stores in a layout that records the loss.
 pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), SuccessorError> {
     let owned = |layout: &Layout, bucket: &Bucket| layout.settings(bucket).replicas_in(layout) > 0;
-    let lost: Vec<&Bucket> =
-        next.spec().buckets.keys().filter(|bucket| owned(newest, bucket) && !owned(next, bucket)).collect();
+    let is_given_up =
+        |bucket: &Bucket| next.fleet().is_some_and(|fleet| fleet.is_lost() || next.settings(bucket).kind().is_cache());
+    let is_lost = |bucket: &&Bucket| owned(newest, bucket) && !owned(next, bucket) && !is_given_up(bucket);
+    let lost: Vec<&Bucket> = next.spec().buckets.keys().filter(is_lost).collect();
     // Suggest an existing region, since a bucket cannot be placed in one without members.
     let region = next.regions().find(|region| newest.regions().any(|now| now == *region)).or(next.regions().next());
     let (Some(first), Some(region)) = (lost.first(), region) else { return Ok(()) };

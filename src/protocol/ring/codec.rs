@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::fleet::{FleetState, LossMark};
 use super::layout::{MEMBERS_MAX, TEXT_MAX};
 use super::trailer::Trailer;
 use super::{
     BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release, Role,
 };
-use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId};
+use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId, Wall};
 
 const FORMAT: u8 = 1;
 /// The same encoding, for a layout with a bucket kind or change feed that older releases lack. They refuse it, instead
@@ -24,6 +25,8 @@ const FORMAT_WITH_TRANSACTIONS: u8 = 3;
 const FORMAT_WITH_EXCLUSIONS: u8 = 4;
 /// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters.
 const FORMAT_WITH_TRAILER: u8 = 5;
+/// As format 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
+const FORMAT_OF_FLEET: u8 = 6;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
     if buckets.values().any(BucketSettings::needs_format_4) {
@@ -39,7 +42,11 @@ fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
 pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
     let owners: usize = spec.regions.iter().map(|table| table.owners.len()).sum();
     let mut out = BytesMut::with_capacity(128 + 128 * spec.members.len() + 2 * owners + 64 * spec.buckets.len());
-    out.put_u8(if trailer.is_some() { FORMAT_WITH_TRAILER } else { format_of(&spec.buckets) });
+    out.put_u8(match trailer {
+        Some(Trailer { fleet: Some(_), .. }) => FORMAT_OF_FLEET,
+        Some(_) => FORMAT_WITH_TRAILER,
+        None => format_of(&spec.buckets),
+    });
     out.put_u64(spec.version);
     out.put_slice(&spec.parent.0);
     out.put_u8(u8::from(spec.cluster.is_some()));
@@ -68,11 +75,17 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
         put_text(&mut out, bucket.as_str());
         put_settings(&mut out, settings);
     }
-    if let Some(Trailer { lowest_release: Release(major, minor), non_voters }) = trailer {
+    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet }) = trailer {
         out.put_u16(*major);
         out.put_u16(*minor);
         put_count(&mut out, non_voters.len());
         non_voters.iter().for_each(|store| out.put_slice(store.as_bytes()));
+        if let Some(FleetState { founded_at, branch, losses, mark }) = fleet {
+            out.put_u64(founded_at.0);
+            out.put_u64(*branch);
+            out.put_u32(*losses);
+            out.put_u8(mark.code());
+        }
     }
     out.freeze()
 }
@@ -139,7 +152,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if !(FORMAT..=FORMAT_WITH_TRAILER).contains(&format) {
+    if !(FORMAT..=FORMAT_OF_FLEET).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;
@@ -171,7 +184,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
-    let trailer = (format == FORMAT_WITH_TRAILER).then(|| from.trailer()).transpose()?;
+    let trailer = (format >= FORMAT_WITH_TRAILER).then(|| from.trailer(format)).transpose()?;
     if trailer.is_none() && format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
@@ -245,7 +258,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn trailer(&mut self) -> Result<Trailer, LayoutError> {
+    fn trailer(&mut self, format: u8) -> Result<Trailer, LayoutError> {
         let lowest_release = Release(u16::from_be_bytes(self.array()?), u16::from_be_bytes(self.array()?));
         if lowest_release > Release::current() {
             let detail = format!("the cluster needs release {lowest_release} or later; upgrade this node");
@@ -258,7 +271,17 @@ impl<'a> Reader<'a> {
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));
         }
-        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect() })
+        let fleet = (format == FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
+        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet })
+    }
+
+    fn fleet(&mut self) -> Result<FleetState, LayoutError> {
+        Ok(FleetState {
+            founded_at: Wall(self.u64()?),
+            branch: self.u64()?,
+            losses: self.u32()?,
+            mark: LossMark::from_code(self.u8()?.into()).ok_or(LayoutError::Unreadable("loss mark"))?,
+        })
     }
 
     fn settings(&mut self) -> Result<BucketSettings, LayoutError> {

@@ -20,6 +20,7 @@
 //! | `bucket_id` | the encodings of a bucket's ID and generation |
 //! | `trailer` | the lowest release of the members, and those that do not vote yet |
 //! | [`auto`] | changes that need no operator |
+//! | `fleet` | the removals, loss marks and branches of an in-memory fleet |
 //!
 //! The model in `tests/models/chain` checks the change rules exhaustively. Consensus, failure detection and I/O are in
 //! other modules.
@@ -40,6 +41,7 @@ pub(crate) mod confirmation;
 mod creation;
 pub(crate) mod exclusion;
 mod feed;
+pub(crate) mod fleet;
 mod grid;
 pub(crate) mod grouping;
 pub(crate) mod hold;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use super::fleet::FleetState;
 use super::{ChainView, Layout, LayoutError, LayoutSpec, Member, Release};
 use crate::protocol::types::StoreId;
 
@@ -19,6 +20,7 @@ pub(super) struct Trailer {
     pub(super) lowest_release: Release,
     /// The members that have not finished joining.
     pub(super) non_voters: BTreeSet<StoreId>,
+    pub(super) fleet: Option<FleetState>,
 }
 
 impl Layout {
@@ -44,9 +46,7 @@ impl Layout {
 
     /// Builds a layout that derives from this one, and inherits its trailer.
     pub(crate) fn with_spec(&self, spec: LayoutSpec) -> Result<Self, LayoutError> {
-        let trailer = self
-            .lowest_release()
-            .map(|lowest_release| Trailer { lowest_release, non_voters: self.non_voters_among(&spec).collect() });
+        let trailer = self.trailer().map(|own| Trailer { non_voters: self.non_voters_among(&spec).collect(), ..*own });
         Self::with_trailer(spec, trailer)
     }
 
@@ -76,7 +76,8 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
     let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
     let non_voters = newest.non_voters_among(next.spec()).collect();
-    let next = Layout::with_trailer(next.spec().clone(), Some(Trailer { lowest_release, non_voters }))?;
+    let trailer = Trailer { lowest_release, non_voters, fleet: next.fleet() };
+    let next = Layout::with_trailer(next.spec().clone(), Some(trailer))?;
     if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
 }
 

@@ -219,6 +219,15 @@ pub(super) const TABLE: &[Endpoint] = &[
         ..POST
     },
     Endpoint {
+        path: "/admin/layout/accept-data-loss",
+        id: "acceptDataLoss",
+        description: "Reopen the store buckets of a fleet that may have lost writes",
+        answers: &[CHANGE_STARTED],
+        problems: &[LAYOUT_CHANGE_ERRORS],
+        serve: Some(|call| Box::pin(async { accepted(&call.api.node.accept_loss().await?) })),
+        ..POST
+    },
+    Endpoint {
         path: "/admin/operations/{id}",
         id: "getOperation",
         description: "Get the progress of a layout change, repair or snapshot",

@@ -28,6 +28,9 @@ pub(super) enum LayoutCommand {
     /// Force a new layout without consensus, as a last resort when a majority of its voters is lost.
     #[command(after_help = FORCE)]
     Force(ForceArgs),
+    /// Reopen the store buckets of a fleet that may have lost writes.
+    #[command(after_help = ACCEPT_DATA_LOSS)]
+    AcceptDataLoss(AcceptArgs),
     /// Show the live layouts, each member's progress and the members that a change is waiting for.
     #[command(after_help = SHOW)]
     Show(AdminArgs),
@@ -78,6 +81,14 @@ running, the cluster splits in two and the writes acknowledged by the other side
 
 Examples:
   quorate layout force --gone n3 --gone n4 --gone n5 --accept-data-loss";
+
+const ACCEPT_DATA_LOSS: &str = "\
+The stores then hold what the surviving members have. Make sure that the missing members have stopped: writes that they
+still acknowledge are lost too. Changes nothing if the stores are open.
+
+Examples:
+  quorate layout accept-data-loss
+  quorate layout accept-data-loss --yes --wait";
 
 const SHOW: &str = "\
 ACK: the layout a member uses, with no requests in flight on older ones. SYNCED: the live layouts whose data it has.
@@ -206,6 +217,18 @@ pub(super) struct ForceArgs {
     #[arg(long)]
     pub(super) yes: bool,
     /// Wait until the change is complete.
+    #[arg(long)]
+    pub(super) wait: bool,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct AcceptArgs {
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(super) yes: bool,
+    /// Wait until every member has reopened its stores.
     #[arg(long)]
     pub(super) wait: bool,
     #[command(flatten)]

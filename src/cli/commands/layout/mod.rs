@@ -9,7 +9,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 pub(super) use args::LayoutArgs;
-use args::{AbortArgs, CommitArgs, CommitFlags, ForceArgs, LayoutCommand, PlanArgs, SkipArgs};
+use args::{AbortArgs, AcceptArgs, CommitArgs, CommitFlags, ForceArgs, LayoutCommand, PlanArgs, SkipArgs};
 pub(super) use screens::{describe_blockers, ring as ring_screen};
 
 use crate::cli::support::args::{AdminArgs, Format};
@@ -34,6 +34,7 @@ pub(super) async fn layout(args: LayoutArgs) -> Result<(), Failure> {
         LayoutCommand::Abort(args) => abort(args).await,
         LayoutCommand::Skip(args) => skip(args).await,
         LayoutCommand::Force(args) => force(args).await,
+        LayoutCommand::AcceptDataLoss(args) => accept_data_loss(args).await,
         LayoutCommand::Show(args) => show(args).await,
         LayoutCommand::History(args) => history(args).await,
     }
@@ -121,6 +122,13 @@ async fn force(args: ForceArgs) -> Result<(), Failure> {
     let client = admin_client(&args.admin)?;
     let request = ForceRequest { gone: args.gone.clone(), accept_data_loss: args.accept_data_loss };
     let started = client.force_layout(&request).await;
+    report_commit(&client, &args.admin, started, args.wait).await
+}
+
+async fn accept_data_loss(args: AcceptArgs) -> Result<(), Failure> {
+    confirm("This reopens the store buckets without the data that only the lost members had. Continue?", args.yes)?;
+    let client = admin_client(&args.admin)?;
+    let started = client.accept_data_loss().await;
     report_commit(&client, &args.admin, started, args.wait).await
 }
 

@@ -13,13 +13,16 @@ use super::handshaking;
 use super::resolver::Resolver;
 use super::{Inner, LinkEvent, Stream, TcpConfig};
 use crate::platform::env::{BoxFuture, Env};
-use crate::platform::transport::CallError;
 use crate::platform::transport::counters::{GaugeGuard, count};
+use crate::platform::transport::{CallError, NO_LISTENER};
 use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
 
 /// Lifetime after which a connection counts as stable, so reconnecting needs no backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+
+/// Time without a connection or an attempt after which an address is forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Result of a connection attempt; `None` while it is in progress.
 type Attempt = watch::Receiver<Option<Result<Arc<ConnectionHandle>, CallError>>>;
@@ -31,6 +34,7 @@ pub(super) struct Peer {
     resolver: Resolver,
     next: AtomicUsize,
     waiting: AtomicUsize,
+    created_at: Mono,
 }
 
 struct Link {
@@ -47,7 +51,7 @@ struct Dial {
 }
 
 impl Peer {
-    pub(super) fn new(address: &str, config: &TcpConfig) -> Self {
+    pub(super) fn new(address: &str, config: &TcpConfig, now: Mono) -> Self {
         let link = || Link { open: ArcSwapOption::empty(), dial: Mutex::default() };
         let links = std::iter::repeat_with(link).take(config.connections).collect();
         Self {
@@ -56,7 +60,14 @@ impl Peer {
             resolver: Resolver::default(),
             next: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
+            created_at: now,
         }
+    }
+
+    /// Returns whether the pool has been unused for long. Each call and connection has a reference to it.
+    pub(super) fn is_abandoned(self: &Arc<Self>, now: Mono) -> bool {
+        let last_used = self.links.iter().map(|link| link.dial.lock().not_before).fold(self.created_at, Mono::max);
+        Arc::strong_count(self) == 1 && now.since(last_used) >= FORGET_AFTER
     }
 
     /// Picks a connection round-robin, or returns the index of a link that must be opened first.
@@ -187,7 +198,14 @@ async fn run(
         };
         let stream = connect(&inner, &peer).await.map_err(|error| {
             count(&inner.counters.failed_dials);
-            CallError::NotSent(format!("connecting to {}: {error}", peer.address))
+            let cause = error.to_string();
+            // The operating system may use other words.
+            let lacks_marker = error.kind() == io::ErrorKind::ConnectionRefused && !cause.contains(NO_LISTENER);
+            CallError::NotSent(format!(
+                "connecting to {}: {}",
+                peer.address,
+                if lacks_marker { NO_LISTENER } else { &cause }
+            ))
         })?;
         handshaking::open(&inner, Some(&peer.address), identity, stream).await
     };

@@ -16,7 +16,7 @@
 //! - inbound connections, and the duration of their handshakes;
 //! - frame and message size. `oversized` has the exceptions for very large messages.
 //!
-//! One pool entry is kept for every address ever called. Changing the [`Hello`] or removing a secret retires existing
+//! The pools of addresses that are no longer called are dropped. Changing the [`Hello`] or removing a secret retires existing
 //! connections: in-flight calls complete, and later calls reconnect.
 
 mod calls;
@@ -291,6 +291,10 @@ impl Transport for TcpTransport {
         })
     }
 
+    fn resolve(&self, address: &str) -> Option<BoxFuture<'static, io::Result<Vec<String>>>> {
+        Some(self.inner.net.resolve(address))
+    }
+
     fn stats(&self) -> Stats {
         self.inner.counters.snapshot()
     }
@@ -334,9 +338,12 @@ impl Inner {
             return peer.clone();
         }
         let _adding = self.adding.lock();
-        let mut peers = BTreeMap::clone(&self.peers.load());
+        let now = self.env.clock.now();
+        let known = self.peers.load();
+        let in_use = known.iter().filter(|(_, peer)| !peer.is_abandoned(now));
+        let mut peers: BTreeMap<_, _> = in_use.map(|(address, peer)| (address.clone(), Arc::clone(peer))).collect();
         let peer =
-            peers.entry(address.to_owned()).or_insert_with(|| Arc::new(Peer::new(address, &self.config))).clone();
+            peers.entry(address.to_owned()).or_insert_with(|| Arc::new(Peer::new(address, &self.config, now))).clone();
         self.peers.store(Arc::new(peers));
         peer
     }

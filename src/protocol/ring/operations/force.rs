@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 
 use super::{Plan, PlanError, PlanInputs, build_plan, is_up, resolve_dead_members};
+use crate::protocol::ring::fleet::LossMark;
 use crate::protocol::ring::{ChainView, change};
 
 /// Plans the successor without the members in `gone`, for a cluster that has lost a majority of its voters.
@@ -39,5 +40,7 @@ pub fn force(view: ChainView<'_>, facts: &PlanInputs<'_>, gone: &[String]) -> Re
             return Err(PlanError::Ahead { name: member.name.clone(), version, newest: newest.version() });
         }
     }
-    build_plan(view, facts, change::skip(view.chain, &gone)?, BTreeMap::new())
+    // In a fleet, the operator's consent already accepts the loss.
+    let next = change::skip(view.chain, &gone)?.into_forced(LossMark::Open)?;
+    build_plan(view, facts, next, BTreeMap::new())
 }

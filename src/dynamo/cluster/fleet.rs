@@ -1,0 +1,287 @@
+//! Keeps a fleet's layout in step with its instances, and closes its stores when they cannot be trusted.
+//!
+//! This is the I/O for `ring::fleet`. `survey` queries the other instances, and a second task proposes the layouts that
+//! follow, so that a slow proposal cannot fence this member.
+
+mod options;
+mod survey;
+mod wire;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tracing::{debug, error, info, warn};
+
+pub use self::options::{FleetOptions, OnDataLoss};
+use self::survey::Survey;
+use super::seed_lookup::SeedLookup;
+use super::{ClusterService, JoinState, Joiners, LayoutSnapshot, NodeContext, ProposalOutcome, ProposeError};
+use crate::kv::{Error, ErrorCode, ErrorReason};
+use crate::platform::env::Bug;
+use crate::platform::transport::messages::fleet::QueryFleet;
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::fleet::rules::{RemovalInputs, next_removal};
+use crate::protocol::ring::fleet::{self, FleetState, History, Removal, RemovalKind};
+use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Mono, Setting, StoreId};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state that a process keeps when it discards its store and rejoins.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FleetMemory {
+    /// The history in which this process could last serve store requests.
+    served_in: Option<History>,
+    /// The addresses of the members that it last knew.
+    pub(crate) contacts: Vec<String>,
+    rejoins: u64,
+}
+
+/// The reason that a member of a fleet refuses a store request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum StoresClosed {
+    #[error(
+        "this fleet has lost members that may have had the only copies of acknowledged writes, so its store buckets \
+         are closed; to reopen them with the data that is left, run `quorate layout accept-data-loss` or call \
+         Node::accept_data_loss"
+    )]
+    DataLost,
+    #[error(
+        "this node has not heard from a majority of its fleet for {}s and may be removed, so it refuses store requests \
+         that are sloppy or weaker than local_quorum; use another node or a stronger level",
+        .0.as_secs()
+    )]
+    Fenced(Duration),
+}
+
+impl From<StoresClosed> for Error {
+    fn from(closed: StoresClosed) -> Self {
+        let error = Self::refused(ErrorCode::QuorumUnavailable, closed.to_string());
+        if closed == StoresClosed::DataLost { error.with_reason(ErrorReason::DataLost) } else { error }
+    }
+}
+
+/// This node's part in its fleet. Clones share state.
+#[derive(Clone)]
+pub(crate) struct Fleet {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    node: NodeContext,
+    options: FleetOptions,
+    seeds: SeedLookup,
+    joiners: Joiners,
+    is_leaving: Setting<bool>,
+    survey: Mutex<Survey>,
+    /// The start of the last round of queries that a majority answered.
+    majority_at: AtomicU64,
+    memory: Mutex<FleetMemory>,
+    /// Whether this process has served writes that its new history may lack, and has yet to see the stores closed.
+    must_mark_loss: AtomicBool,
+    /// The history as of the last poll.
+    followed: Mutex<Option<History>>,
+}
+
+impl Fleet {
+    /// Starts answering queries. An instance that has not joined yet thereby shows that its address has a new store.
+    pub(crate) fn new(
+        node: &NodeContext,
+        cluster: &ClusterService,
+        options: FleetOptions,
+        is_leaving: Setting<bool>,
+        memory: FleetMemory,
+    ) -> Self {
+        node.metrics.fleet.rejoins.inc_by(memory.rejoins);
+        let inner = Inner {
+            node: node.clone(),
+            options,
+            seeds: cluster.seed_lookup().clone(),
+            joiners: cluster.joiners().clone(),
+            is_leaving,
+            survey: Mutex::default(),
+            majority_at: AtomicU64::new(0),
+            memory: Mutex::new(memory),
+            must_mark_loss: AtomicBool::new(false),
+            followed: Mutex::default(),
+        };
+        let this = Self { inner: Arc::new(inner) };
+        node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
+            this.answer(caller.hello.store, &query)
+        });
+        this
+    }
+
+    /// Starts the tasks of a member. Must be called before it serves requests.
+    pub(crate) fn begin(&self) {
+        let Inner { node, memory, must_mark_loss, majority_at, followed, .. } = &*self.inner;
+        let Some(joined) = node.layout_manager.newest().and_then(|layout| layout.fleet_history()) else { return };
+        let served_in = memory.lock().served_in.filter(|_| !node.env.buggify.injects(Bug::ForgetLoss));
+        let is_carried = served_in.is_some_and(|earlier| joined.may_lack_writes_of(&earlier));
+        must_mark_loss.store(is_carried, Ordering::Release);
+        majority_at.store(node.env.clock.now().0, Ordering::Release);
+        *followed.lock() = Some(joined);
+        self.follow_layout();
+        node.env.tasks.spawn(self.clone().run_surveys());
+        node.env.tasks.spawn(self.clone().run_proposals());
+    }
+
+    /// Returns the state with which this process rejoins.
+    pub(crate) fn memory_for_rejoin(&self) -> FleetMemory {
+        self.follow_layout();
+        let mut memory = self.inner.memory.lock().clone();
+        if let Some(snapshot) = self.inner.node.layout_manager.snapshot() {
+            let others = snapshot.newest().members().iter().filter(|member| member.store != snapshot.me);
+            memory.contacts = others.map(|member| member.peer_address.clone()).collect();
+        }
+        FleetMemory { rejoins: memory.rejoins + 1, ..memory }
+    }
+
+    /// Checks that this member may serve a store request. `is_weak` returns whether the request could succeed without a
+    /// quorum.
+    pub(crate) fn check_stores(&self, is_weak: impl FnOnce(&Layout) -> bool) -> Result<(), StoresClosed> {
+        let Inner { node, options, must_mark_loss, .. } = &*self.inner;
+        let snapshot = node.layout_manager.borrow_snapshot();
+        let Some(newest) = snapshot.as_ref().map(|snapshot| snapshot.newest()) else { return Ok(()) };
+        if newest.fleet().is_some_and(FleetState::is_lost) || must_mark_loss.load(Ordering::Acquire) {
+            return Err(StoresClosed::DataLost);
+        }
+        let isolated_for = self.time_without_majority();
+        if isolated_for >= options.fence_after() && is_weak(newest) && !node.env.buggify.injects(Bug::NoFence) {
+            return Err(StoresClosed::Fenced(isolated_for));
+        }
+        Ok(())
+    }
+
+    fn time_without_majority(&self) -> Duration {
+        self.inner.node.env.clock.now().since(Mono(self.inner.majority_at.load(Ordering::Acquire)))
+    }
+
+    /// Reopens the stores if they are closed, and returns the layout in which they are open.
+    pub(crate) async fn accept_loss(&self) -> Result<Layout, ProposeError> {
+        let Inner { node, must_mark_loss, .. } = &*self.inner;
+        let deadline = node.env.clock.now() + PROPOSAL_TIMEOUT;
+        loop {
+            self.follow_layout();
+            let snapshot = node.layout_manager.snapshot().ok_or(ProposeError::NotServing)?;
+            let left = deadline.since(node.env.clock.now());
+            let is_marked = snapshot.newest().fleet().is_some_and(FleetState::is_lost);
+            if !is_marked && !must_mark_loss.load(Ordering::Acquire) {
+                return Ok(snapshot.newest().clone());
+            }
+            if left.is_zero() {
+                let voters = snapshot.chain.voters().len();
+                return Err(ProposeError::Unknown(voters / 2 + 1, voters));
+            }
+            if is_marked {
+                match node.layout_manager.propose(fleet::accept_loss(&snapshot.chain)?, left).await {
+                    Ok(_) => continue,
+                    // Another layout has come first.
+                    Err(ProposeError::NotNow(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            node.env.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reports a change of the loss mark, and records the history in which this member serves.
+    fn follow_layout(&self) {
+        let Inner { node, memory, must_mark_loss, followed, .. } = &*self.inner;
+        let mut followed = followed.lock();
+        let snapshot = node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member());
+        let Some((before, history)) = followed.zip(snapshot.and_then(|it| it.newest().fleet_history())) else { return };
+        *followed = Some(history);
+        let has_new_loss = history.state.losses > before.state.losses;
+        if has_new_loss {
+            error!(
+                losses = history.state.losses,
+                "this fleet may have lost acknowledged writes, and closes its stores"
+            );
+        }
+        if !history.state.is_lost() && (has_new_loss || before.state.is_lost()) {
+            warn!("the loss was accepted; the stores are open, with the data that is left");
+        }
+        if has_new_loss || history.state.is_lost() {
+            must_mark_loss.store(false, Ordering::Release);
+        }
+        let is_open = !history.state.is_lost() && !must_mark_loss.load(Ordering::Acquire);
+        if is_open {
+            memory.lock().served_in = Some(history);
+        }
+        let metrics = &node.metrics.fleet;
+        metrics.data_lost.set(i64::from(!is_open));
+        metrics.data_losses.inc_by(u64::from(history.state.losses).saturating_sub(metrics.data_losses.get()));
+    }
+
+    async fn run_proposals(self) {
+        let node = &self.inner.node;
+        loop {
+            node.env.clock.sleep(POLL_INTERVAL).await;
+            self.follow_layout();
+            let Some(snapshot) = node.layout_manager.snapshot() else { continue };
+            if matches!(node.layout_manager.join_state(), JoinState::Refused(_)) {
+                continue;
+            }
+            match self.take_next_step(&snapshot).await {
+                Ok(()) => {}
+                Err(error @ (ProposeError::NotNow(_) | ProposeError::NotServing)) => {
+                    debug!(%error, "postponing a change of the fleet's layout");
+                }
+                Err(error) => warn!(%error, "failed to change the fleet's layout; retrying"),
+            }
+            node.peers.forget_removed_stores().await;
+        }
+    }
+
+    async fn take_next_step(&self, snapshot: &LayoutSnapshot) -> Result<(), ProposeError> {
+        let Inner { node, options, must_mark_loss, .. } = &*self.inner;
+        let is_marked = snapshot.newest().fleet().is_some_and(FleetState::is_lost);
+        if let Some(removal) = self.due_removal(snapshot) {
+            self.remove(snapshot, &removal).await?;
+        } else if must_mark_loss.load(Ordering::Acquire) && !is_marked {
+            warn!("this process has served writes that the fleet that it has rejoined may lack");
+            node.layout_manager.propose(fleet::mark_loss(&snapshot.chain)?, PROPOSAL_TIMEOUT).await?;
+        } else if is_marked && options.on_data_loss == OnDataLoss::Continue && snapshot.view().is_complete() {
+            self.accept_loss().await?;
+        }
+        Ok(())
+    }
+
+    fn due_removal(&self, snapshot: &LayoutSnapshot) -> Option<Removal> {
+        let node = &self.inner.node;
+        let reports = self.inner.survey.lock().reports_for_removal()?;
+        let up = node.peers.up();
+        let is_unsynced = |store: &StoreId| match *store == snapshot.me {
+            true => !node.replica.health().unsynced().is_empty(),
+            false => up.get(*store).is_some_and(|peer| peer.mood.in_doubt),
+        };
+        let members = snapshot.newest().members().iter().map(|member| member.store);
+        let unsynced: BTreeSet<StoreId> = members.filter(is_unsynced).collect();
+        let seen =
+            RemovalInputs { reports: &reports, remove_after: self.inner.options.remove_after, unsynced: &unsynced };
+        let mut removal = next_removal(snapshot.view(), &seen)?;
+        if removal.kind == RemovalKind::Lossy && node.env.buggify.injects(Bug::RemoveDespiteRisk) {
+            removal.kind = RemovalKind::Safe;
+        }
+        Some(removal)
+    }
+
+    async fn remove(&self, snapshot: &LayoutSnapshot, removal: &Removal) -> Result<(), ProposeError> {
+        let manager = &self.inner.node.layout_manager;
+        let next = removal.layout(snapshot.view()).map_err(|error| ProposeError::Untaken(error.to_string()))?;
+        let version = next.version();
+        let members: Vec<String> = removal.stores.iter().map(|store| snapshot.chain.name(*store)).collect();
+        if removal.kind == RemovalKind::Forced {
+            warn!(version, ?members, "forcing a layout without consensus, because most voters are gone");
+            return manager.append(next).await;
+        }
+        if let ProposalOutcome::Won { .. } = manager.propose(next, PROPOSAL_TIMEOUT).await? {
+            info!(version, ?members, "removed members that do not answer");
+        }
+        Ok(())
+    }
+}

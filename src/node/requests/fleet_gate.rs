@@ -1,0 +1,78 @@
+//! The checks around a request to a store bucket of a fleet.
+//!
+//! A request is checked again when it ends, because the node may have been paused, or have learned of a loss, meanwhile.
+
+use crate::dynamo::cluster::StoresClosed;
+use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
+use crate::node::state::NodeState;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Bucket;
+
+/// The parts of a request that decide whether a fleet serves it.
+#[derive(Clone, Copy)]
+pub(super) struct StoreAccess {
+    level: Level,
+    is_sloppy: bool,
+    /// Number of replicas that must flush.
+    durable: u32,
+    is_write: bool,
+}
+
+impl StoreAccess {
+    pub(super) const fn read_at(level: Level) -> Self {
+        Self { level, is_sloppy: false, durable: 0, is_write: false }
+    }
+
+    pub(super) const fn at_majority(is_read: bool, durable: u32) -> Self {
+        Self { level: Level::Quorum, is_sloppy: false, durable, is_write: !is_read }
+    }
+
+    pub(super) const fn read(options: &ReadOptions) -> Self {
+        Self { is_sloppy: options.sloppy, ..Self::read_at(options.r) }
+    }
+
+    pub(super) const fn write(options: &WriteOptions) -> Self {
+        Self { level: options.w, is_sloppy: options.sloppy, durable: options.durable, is_write: true }
+    }
+
+    /// Checks that the request may begin. Outside a fleet, and in a cache bucket, it always may.
+    pub(super) fn admit<'a>(self, node: &'a NodeState, bucket: &'a Bucket) -> Result<Admitted<'a>, Error> {
+        if self.durable > 0 && node.fleet.is_some() {
+            let detail = "a fleet keeps its data only in memory; omit durable, or use members with disks";
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        let admitted = Admitted { access: self, node, bucket };
+        admitted.check()?;
+        Ok(admitted)
+    }
+
+    fn is_weak(self, layout: &Layout, bucket: &Bucket) -> bool {
+        let is_minority = |count| 2 * count <= layout.settings(bucket).effective_n(layout);
+        self.is_sloppy
+            || matches!(self.level, Level::Any | Level::LocalOne)
+            || self.level.number().is_some_and(is_minority)
+    }
+}
+
+/// A request that has begun.
+#[must_use = "a request must be confirmed before it is answered"]
+pub(super) struct Admitted<'a> {
+    access: StoreAccess,
+    node: &'a NodeState,
+    bucket: &'a Bucket,
+}
+
+impl Admitted<'_> {
+    /// Checks that the request's result may be returned.
+    pub(super) fn confirm(self) -> Result<(), Error> {
+        let outcome = if self.access.is_write { Outcome::Unknown } else { Outcome::NotApplied };
+        self.check().map_err(|closed| Error { outcome, ..closed.into() })
+    }
+
+    fn check(&self) -> Result<(), StoresClosed> {
+        let Some(fleet) = &self.node.fleet else { return Ok(()) };
+        let result = fleet.check_stores(|layout| self.access.is_weak(layout, self.bucket));
+        result.or_else(|closed| self.node.cache.bucket(self.bucket).map(drop).ok_or(closed))
+    }
+}

@@ -1,0 +1,113 @@
+//! Decides from the members' reports when a fleet removes members, and when a member gives up its history for another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{History, LossMark, Removal, RemovalKind, is_safe_to_remove};
+use crate::protocol::ring::{Chain, ChainView};
+use crate::protocol::types::StoreId;
+
+/// One node's observation of a member that does not answer from the same history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Absence {
+    pub(crate) duration: Duration,
+    /// Whether there is evidence, beyond silence, that the member will not return.
+    pub(crate) is_gone: bool,
+}
+
+/// An instance's answer to a query.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Report {
+    /// `None` until the instance has joined.
+    pub(crate) history: Option<History>,
+    pub(crate) has_majority: bool,
+    pub(crate) has_removed_caller: bool,
+    pub(crate) missing: BTreeMap<StoreId, Absence>,
+}
+
+/// The reports of the members that answer from this node's history, including its own.
+pub(crate) type Reports = BTreeMap<StoreId, Report>;
+
+impl Report {
+    pub(crate) fn is_from_other_history(&self, own: &History) -> bool {
+        self.history.is_some_and(|history| !history.is_same(own))
+    }
+
+    /// Returns whether a member of `own` should join the reporter's history instead. A history without a majority never
+    /// wins, because it could admit nobody. A forced one gave itself its majority, so it wins only by rank.
+    pub(crate) fn wins_over(&self, own: &History, is_isolated: bool) -> bool {
+        let Some(other) = self.history.filter(|other| self.has_majority && !other.is_same(own)) else { return false };
+        other.rank() > own.rank() || is_isolated && other.state.mark != LossMark::Forced
+    }
+}
+
+/// Returns whether a majority of voters answers and does not miss `me`. No majority can then begin to count the time
+/// toward its removal any earlier than the query was sent.
+pub(crate) fn has_majority(chain: &Chain, me: StoreId, reports: &Reports) -> bool {
+    is_majority(chain, |voter| voter == me || reports.get(&voter).is_some_and(|it| !it.missing.contains_key(&me)))
+}
+
+fn is_majority(chain: &Chain, agrees: impl Fn(StoreId) -> bool) -> bool {
+    let voters = chain.voters();
+    2 * voters.iter().filter(|(_, store)| agrees(*store)).count() > voters.len()
+}
+
+/// The observations and settings from which a removal follows.
+pub(crate) struct RemovalInputs<'a> {
+    pub(crate) reports: &'a Reports,
+    pub(crate) remove_after: Duration,
+    /// The members that are known to lack data.
+    pub(crate) unsynced: &'a BTreeSet<StoreId>,
+}
+
+/// Returns the removal that this node should propose or force now, if any.
+pub(crate) fn next_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>) -> Option<Removal> {
+    let own = seen.reports.get(&view.me)?;
+    let newest = view.chain.newest();
+    let missing: BTreeSet<StoreId> =
+        own.missing.keys().copied().filter(|store| newest.member_by_store(*store).is_some()).collect();
+    if missing.is_empty() {
+        None
+    } else if own.has_majority {
+        agreed_removal(view, seen, &missing)
+    } else {
+        must_force(view, seen, &missing).then_some(Removal { stores: missing, kind: RemovalKind::Forced })
+    }
+}
+
+fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTreeSet<StoreId>) -> Option<Removal> {
+    let agreed = |matches: &dyn Fn(&Absence) -> bool| -> BTreeSet<StoreId> {
+        let has_seen = |voter, store: &StoreId| {
+            let report = seen.reports.get(&voter).filter(|report| report.has_majority);
+            report.and_then(|report| report.missing.get(store)).is_some_and(matches)
+        };
+        missing.iter().copied().filter(|store| is_majority(view.chain, |voter| has_seen(voter, store))).collect()
+    };
+    let overdue = agreed(&|absence| absence.duration >= seen.remove_after);
+    let gone = agreed(&|absence| absence.is_gone);
+    // A dead joiner holds up every other change, and has acknowledged no write alone.
+    let dead_joiners = gone.iter().filter(|store| view.chain.newest().is_non_voter(**store));
+    let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).copied().collect();
+    if !due.is_empty() && is_safe_to_remove(view, &due, seen.unsynced) {
+        return Some(Removal { stores: due, kind: RemovalKind::Safe });
+    }
+    let stores = &overdue & &gone;
+    if stores.is_empty() {
+        return None;
+    }
+    let kind = if is_safe_to_remove(view, &stores, seen.unsynced) { RemovalKind::Safe } else { RemovalKind::Lossy };
+    Some(Removal { stores, kind })
+}
+
+/// Returns whether the survivors are no majority, agree that all others are gone, and have no lower ID than this node.
+fn must_force(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTreeSet<StoreId>) -> bool {
+    let newest = view.chain.newest();
+    let agrees = |report: &Report| {
+        report.history == newest.fleet_history()
+            && report.missing.keys().eq(missing)
+            && report.missing.values().all(|absence| absence.is_gone && absence.duration >= seen.remove_after)
+    };
+    let mut survivors = newest.members().iter().map(|member| member.store).filter(|store| !missing.contains(store));
+    !is_majority(view.chain, |voter| !missing.contains(&voter))
+        && survivors.all(|store| store >= view.me && seen.reports.get(&store).is_some_and(agrees))
+}
