@@ -61,6 +61,7 @@ impl Cache {
         deadline: Mono,
     ) -> Result<Found, Error> {
         let has_source = target.bucket.source != Source::Callers;
+        let mut has_waited = false;
         loop {
             if target.bucket.backing().is_none() {
                 self.revalidate(target, lacking.take(), deadline, REVALIDATION_WAIT).await;
@@ -71,8 +72,12 @@ impl Cache {
                 }
             }
             let now = self.env.clock.now();
-            let load_id = if has_source { Some(self.env.entropy.u64()) } else { lease };
+            // A caller that has waited may have left, and its lease would block the key. It must request one again.
+            let load_id = if has_source { Some(self.env.entropy.u64()) } else { lease.filter(|_| !has_waited) };
             let (mut result, until) = match self.table.next_step(target, load_id, now)? {
+                Step::Serve(Found { outcome: LookupOutcome::Miss, .. }) if has_waited => {
+                    return Ok(Found::new(LookupOutcome::Pending, None));
+                }
                 Step::Serve(found) => return Ok(found),
                 Step::Wait(result, expires) => (result, expires.min(deadline)),
                 Step::Load(load, previous) => {
@@ -103,6 +108,7 @@ impl Cache {
             if self.env.clock.now() >= deadline {
                 return Ok(Found::new(LookupOutcome::Pending, None));
             }
+            has_waited = true;
         }
     }
 
