@@ -12,8 +12,9 @@ use crate::dynamo::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::kv::Counted;
 use crate::kv::admin::CacheSettings;
 use crate::platform::env::Entropy;
+use crate::protocol::ring::change::has_same_owners;
 use crate::protocol::ring::{BucketSettings, Layout};
-use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, Token};
+use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId, Token};
 
 /// The place from which a cache bucket loads missing keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,12 +41,14 @@ pub(crate) struct CacheBucket {
     pub(super) moves: Moves,
     /// The moves of the backing bucket, if there is one.
     pub(super) backing_moves: Moves,
+    /// The time at which this node learned of the namespace.
+    pub(super) first_seen: Mono,
     placement: BucketSettings,
     snapshot: Arc<LayoutSnapshot>,
 }
 
 impl CacheBucket {
-    fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager) -> Self {
+    fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, now: Mono) -> Self {
         let placement = snapshot.newest().settings(name).clone();
         let gossiped = manager.settings(name, placement.gossip_id());
         let settings = gossiped.as_ref().and_then(|gossiped| gossiped.cache());
@@ -61,6 +64,7 @@ impl CacheBucket {
         Self {
             backing_moves: moves.clone(),
             moves,
+            first_seen: now,
             name: name.clone(),
             namespace: namespace(name, &source, snapshot.newest()),
             ttl: gossiped.and_then(|gossiped| gossiped.values().ttl).unwrap_or(DEFAULT_TTL),
@@ -72,8 +76,9 @@ impl CacheBucket {
         }
     }
 
-    /// Continues the history of moves from an earlier view of the same entries.
-    fn inherit_moves(&mut self, earlier: &Self) {
+    /// Continues the history of an earlier view of the same entries.
+    fn inherit_history(&mut self, earlier: &Self) {
+        self.first_seen = earlier.first_seen;
         let chain = &self.snapshot.chain;
         self.moves = earlier.moves.advance(&self.name, earlier.layout(), chain);
         if let Some(backing) = earlier.backing() {
@@ -87,6 +92,16 @@ impl CacheBucket {
 
     pub(super) fn live_layouts(&self) -> &[Layout] {
         self.snapshot.chain.live()
+    }
+
+    /// Returns whether a key may have other owners, or other replicas in the backing bucket, in an older live layout.
+    pub(super) fn is_moving(&self) -> bool {
+        let newest = self.layout();
+        self.live_layouts().iter().any(|older| {
+            let has_other_counts = |bucket| !older.settings(bucket).has_same_counts(newest.settings(bucket));
+            let is_resized = older.settings(&self.name).kind().is_cache() && has_other_counts(&self.name);
+            !has_same_owners(older, newest) || is_resized || self.backing().is_some_and(has_other_counts)
+        })
     }
 
     pub(crate) fn backing(&self) -> Option<&Bucket> {
@@ -187,6 +202,8 @@ pub(super) struct Catalog {
     pub(super) version: CatalogVersion,
     pub(super) buckets: BTreeMap<Bucket, Arc<CacheBucket>>,
     pub(super) by_backing: BTreeMap<Bucket, Vec<Arc<CacheBucket>>>,
+    /// Whether some bucket's source is unknown.
+    pub(super) lacks_settings: bool,
 }
 
 /// The state from which a catalog is built.
@@ -200,12 +217,18 @@ pub(super) struct CatalogVersion {
 }
 
 impl Catalog {
-    pub(super) fn new(snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, earlier: &Self) -> Self {
+    pub(super) fn new(
+        snapshot: &Arc<LayoutSnapshot>,
+        manager: &BucketSettingsManager,
+        earlier: &Self,
+        now: Mono,
+    ) -> Self {
         let mut catalog = Self { version: Self::version_of(snapshot, manager), ..Self::default() };
         for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.kind().is_cache()) {
-            let mut bucket = CacheBucket::new(name, snapshot, manager);
+            let mut bucket = CacheBucket::new(name, snapshot, manager, now);
+            catalog.lacks_settings |= bucket.source == Source::Unknown;
             if let Some(earlier) = earlier.buckets.get(name).filter(|earlier| earlier.namespace == bucket.namespace) {
-                bucket.inherit_moves(earlier);
+                bucket.inherit_history(earlier);
             }
             let bucket = Arc::new(bucket);
             if let Some(backing) = bucket.backing() {

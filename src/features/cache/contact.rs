@@ -27,6 +27,8 @@ struct Peer {
     /// The peer's boot ID and newest layout version, as last reported.
     boot: Option<u64>,
     layout: Option<u64>,
+    /// The newest layout version for which the peer has had the settings of every cache.
+    informed_in: Option<u64>,
     /// Invalidations that this node missed, as counted by the peer's current process.
     missed_by_me: u64,
     /// Invalidations that the peer missed, as counted here.
@@ -217,6 +219,11 @@ impl Contacts {
             self.record_unless(Gap::Layout(older), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
         peer.layout = peer.layout.max(Some(status.layout));
+        if status.knows_settings && peer.informed_in < Some(status.layout) {
+            // Until now, the peer may not have known which buckets back the newer caches.
+            let gap = peer.informed_in.replace(status.layout).map_or(Gap::Member(from), Gap::Layout);
+            self.record_unless(gap, bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+        }
         for gap in peer.exchange_misses(status) {
             self.record_unless(gap, bugs::CACHE_IGNORES_MISSED_COUNT);
         }
@@ -231,6 +238,11 @@ impl Contacts {
     /// Returns `false` if a peer's release does not announce its commits.
     pub(super) fn may_announce(&self, store: StoreId) -> bool {
         self.lock().get(&store).is_none_or(|peer| !peer.lacks_status)
+    }
+
+    /// Returns whether a peer has reported that it knows every cache of this layout version, with its settings.
+    pub(super) fn is_informed(&self, store: StoreId, layout: u64) -> bool {
+        self.lock().get(&store).is_some_and(|peer| peer.informed_in >= Some(layout))
     }
 
     /// Records a failed status exchange. `was_refused` means that no process accepted it.

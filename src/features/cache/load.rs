@@ -37,6 +37,7 @@ impl Cache {
 
     /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
     async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
+        self.wait_until_members_know(&target.bucket, deadline).await;
         let (now, started) = (self.env.clock.now(), self.contacts.tick());
         let suspect = self.table.peek(target).filter(|entry| self.table.is_suspect(target, entry, now));
         if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {

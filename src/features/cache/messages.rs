@@ -184,6 +184,9 @@ pub(crate) struct Status {
     /// The receiver's `missed` as the sender last saw it, or `None` from a release that ignores `missed_tokens`.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) missed_seen: Option<u64>,
+    /// Whether the sender has the settings of every cache in `layout`. Older releases never report that.
+    #[prost(bool, tag = "7")]
+    pub(crate) knows_settings: bool,
 }
 
 impl Extension for Status {

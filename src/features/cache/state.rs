@@ -105,8 +105,8 @@ impl Cache {
         let catalog = self.catalog.load();
         match self.layouts.borrow_snapshot().as_ref() {
             Some(snapshot) if catalog.version != Catalog::version_of(snapshot, &self.settings) => {
-                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &catalog));
-                self.record_layout_gaps(catalog.version, rebuilt.version);
+                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &catalog, self.env.clock.now()));
+                self.record_layout_gaps(&catalog, rebuilt.version);
                 self.catalog.store(Arc::clone(&rebuilt));
                 if !(catalog.buckets.is_empty() && rebuilt.buckets.is_empty()) {
                     self.catalog_changed.notify_one();
@@ -117,16 +117,24 @@ impl Cache {
         }
     }
 
-    fn record_layout_gaps(&self, before: CatalogVersion, after: CatalogVersion) {
+    fn record_layout_gaps(&self, earlier: &Catalog, after: CatalogVersion) {
+        let before = earlier.version;
         self.contacts.set_own_layout(after.layout);
         if before.layout != after.layout {
             // This node gets no invalidations for keys while it does not own them.
             self.contacts.record_unless(Gap::Layout(before.layout), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
-        if before.live_from != after.live_from {
+        if before.live_from != after.live_from && !earlier.buckets.values().all(|bucket| self.is_at_rest(bucket)) {
             // From now on, the gaps of a key's former replicas no longer concern it.
             self.contacts.record_unless(Gap::Layout(before.live_from), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
+    }
+
+    /// Returns whether a bucket's entries are unaffected when the older live layouts are dropped.
+    fn is_at_rest(&self, bucket: &CacheBucket) -> bool {
+        let layout = bucket.layout();
+        let is_informed = |store| store == self.me || self.contacts.is_informed(store, layout.version());
+        !bucket.is_moving() && layout.members().iter().all(|member| is_informed(member.store))
     }
 
     /// Returns the cache bucket with this name, or `None` for a store bucket.

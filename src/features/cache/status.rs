@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::catalog::CacheBucket;
 use super::messages::Status;
 use super::state::Cache;
 use crate::dynamo::peers::ExtensionError;
-use crate::protocol::types::StoreId;
+use crate::protocol::types::{Mono, StoreId};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Age up to which a cache delays its loads for the members' statuses.
+const NEW_CACHE_WAIT: Duration = STATUS_INTERVAL.saturating_mul(3);
+const NEW_CACHE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Cache {
     /// Keeps one exchange task running for each other member.
@@ -61,7 +65,21 @@ impl Cache {
     }
 
     pub(super) fn status_for(&self, store: StoreId) -> Status {
-        let layout = self.catalog().version.layout;
-        self.contacts.status_for(store, self.boot, layout)
+        let catalog = self.catalog();
+        let status = self.contacts.status_for(store, self.boot, catalog.version.layout);
+        Status { knows_settings: !catalog.lacks_settings, ..status }
+    }
+
+    /// Waits briefly until the members have reported that they know a new cache. Before that they may not announce the
+    /// changes of its backing bucket, so an entry would have to be loaded again.
+    pub(super) async fn wait_until_members_know(&self, bucket: &CacheBucket, deadline: Mono) {
+        let clock = &self.env.clock;
+        let until = (bucket.first_seen + NEW_CACHE_WAIT).min(clock.now() + deadline.since(clock.now()) / 2);
+        let is_awaited = |member: StoreId| {
+            !self.contacts.is_informed(member, bucket.layout().version()) && !self.contacts.is_unreachable(member)
+        };
+        while clock.now() < until && self.other_members().into_iter().any(is_awaited) {
+            clock.sleep(NEW_CACHE_POLL_INTERVAL).await;
+        }
     }
 }

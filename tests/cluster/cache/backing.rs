@@ -1,6 +1,4 @@
 //! Caches in front of a store bucket.
-//!
-//! A node reloads its entries when it drops the layout that preceded the cache, so tests that expect a hit wait for that.
 
 use std::time::Duration;
 
@@ -20,6 +18,7 @@ async fn region_without_replicas_caches_and_writes_through() {
     let (eu, us) = (nodes[0].clone(), nodes[2].clone());
     configure(&eu, "s", json!({"regions": {"us": 0}, "r": "local_quorum"})).await.unwrap();
     configure(&eu, "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
+    // Entries are loaded again when the store's replicas have moved.
     wait_for_one_layout(&nodes).await;
     let (stored, cached, brief) = (id("s", "k"), id("c", "k"), id("brief", "k"));
     for value in ["one", "two"] {
@@ -48,7 +47,6 @@ async fn cache_follows_siblings_sessions_purges_and_expiry_of_its_store() {
     let nodes = cluster(1).await;
     let (node, stored, cached) = (&nodes[0], id("s", "k"), id("c", "k"));
     configure(node, "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
-    wait_for_one_layout(&nodes).await;
     put(node, &stored, "a").await;
     put(node, &stored, "b").await;
     let both = node.get(cached.clone(), reading()).await.unwrap();

@@ -105,6 +105,20 @@ async fn disturb(world: &World, machine: usize) {
 }
 
 #[test]
+fn key_loaded_just_after_its_cache_was_created_is_not_loaded_again() {
+    for seed in 1..=4 {
+        sim(seed, |time| async move {
+            let world = World::start(time, seed, Topology::FourNodes, None).await;
+            let cache = world.cluster.node(0).unwrap().open_bucket("cache").unwrap();
+            cache.configure(json!({"role": "cache", "backing": "store", "negative_ttl": "5m"})).await.unwrap();
+            assert!(reloads(&world, 0, keys()).await);
+            time.sleep(10 * SECOND).await;
+            assert!(!reloads(&world, 0, keys()).await);
+        });
+    }
+}
+
+#[test]
 fn creating_or_changing_another_bucket_reloads_nothing() {
     sim(1, |time| async move {
         let world = filled(time, Topology::FourNodes, None, json!({})).await;
