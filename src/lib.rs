@@ -63,6 +63,7 @@ pub mod errors {
     #[doc(inline)]
     pub use crate::{
         datatypes::atomic::InvalidVersion,
+        kv::cache::{CacheProblem, CacheProblemKind},
         kv::{ErrorReason, HandleError},
         node::StartError,
     };

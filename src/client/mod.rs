@@ -500,7 +500,17 @@ impl Client {
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
-        let WriteRequest { id, value, mut options, expires_at, condition, patch, retry_age, ignores_limits } = request;
+        let WriteRequest {
+            id,
+            value,
+            mut options,
+            expires_at,
+            condition,
+            patch,
+            retry_age,
+            ignores_limits,
+            requires_cache,
+        } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
@@ -518,6 +528,9 @@ impl Client {
         }
         if ignores_limits {
             request.param("ignore_limits", "true".to_owned());
+        }
+        if requires_cache {
+            request.header(crate::kv::wire::cache::ROLE, "cache");
         }
         match condition {
             None => {}

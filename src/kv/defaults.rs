@@ -42,6 +42,10 @@ pub struct BucketDefaults {
     pub load_timeout: Duration,
     /// For a linearizable bucket, the time by which a value may expire early. Locks need it.
     pub max_clock_drift: Option<Duration>,
+    /// Whether the bucket is known not to be a cache.
+    pub(crate) is_store: bool,
+    /// Longest time for which a cache records the absence of a key.
+    pub(crate) negative_ttl: Duration,
 }
 
 impl Default for BucketDefaults {
@@ -53,6 +57,8 @@ impl Default for BucketDefaults {
             needs_context: true,
             load_timeout: Duration::ZERO,
             max_clock_drift: None,
+            is_store: false,
+            negative_ttl: Duration::ZERO,
         }
     }
 }
@@ -70,7 +76,14 @@ impl BucketDefaults {
             BlindWrites::Reject => true,
         };
         let r = if is_cache { Level::One } else { rules.r };
-        Self { r, w: rules.w, sloppy: rules.sloppy, needs_context, load_timeout, max_clock_drift: None }
+        let is_store = kind.is_some() && !is_cache;
+        Self { r, w: rules.w, sloppy: rules.sloppy, needs_context, load_timeout, is_store, ..Self::default() }
+    }
+
+    /// Adds a cache's `negative_ttl`, which its `ttl` limits.
+    pub(crate) fn with_negative_ttl(self, cache: Option<&CacheView>, ttl: Option<Duration>) -> Self {
+        let negative_ttl = cache.and_then(|cache| parse::duration(&cache.negative_ttl).ok()).unwrap_or_default();
+        Self { negative_ttl: negative_ttl.min(ttl.unwrap_or(Duration::MAX)), ..self }
     }
 
     /// Extracts the defaults from the settings that a node has resolved and reported.
@@ -84,7 +97,8 @@ impl BucketDefaults {
         let rules = BucketRules { r, w, blind_writes, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();
-        Ok(Self::new(&rules, view.kind(), load_timeout))
+        let ttl = view.ttl.as_deref().and_then(|ttl| parse::duration(ttl).ok());
+        Ok(Self::new(&rules, view.kind(), load_timeout).with_negative_ttl(cache, ttl))
     }
 }
 

@@ -145,6 +145,10 @@ impl NearCache {
     /// Returns the key's value if it is cached, fresh and without siblings.
     pub(super) fn hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
         let entry = self.0.entries.get(&BorrowedId { bucket, key }).filter(|entry| self.is_fresh(entry))?;
+        self.serve_only_value(&entry)
+    }
+
+    fn serve_only_value(&self, entry: &Entry) -> Option<Bytes> {
         let [SiblingView { value: Some(value), .. }] = &entry.answer.siblings[..] else { return None };
         self.0.hits.inc();
         Some(value.bytes.clone())
@@ -155,6 +159,18 @@ impl NearCache {
         let Ok([sibling]) = <[_; 1]>::try_from(self.read(id.clone(), options).await?.siblings) else { return Ok(None) };
         let is_unexpired = sibling.expires_at.is_none_or(|expiry| self.0.clock.wall() < expiry);
         Ok(sibling.value.filter(|_| is_unexpired).map(|value| value.bytes))
+    }
+
+    /// Returns the key's only value for use in an outage, even if its subscription has been reset.
+    pub(super) fn value_in_outage(&self, id: &ObjectId) -> Option<Bytes> {
+        let entry = self.0.entries.get(id).filter(|entry| self.0.clock.now() < entry.fresh_until)?;
+        self.serve_only_value(&entry)
+    }
+
+    /// Returns the key's entry if it records "not found", and may be served.
+    pub(super) fn not_found(&self, id: &ObjectId) -> Option<NotFound<'_>> {
+        let entry = self.0.entries.peek(id).filter(|entry| entry.answer.siblings.is_empty() && self.is_fresh(entry))?;
+        Some(NotFound { cache: self, entry })
     }
 
     /// Returns a guard to hold during a write, which may take effect even if it fails or is cancelled.
@@ -276,6 +292,7 @@ impl NearCache {
             answer,
             checkpoint,
             retry_at: AtomicU64::new(0),
+            absent_until: AtomicU64::new(0),
         }
     }
 }
@@ -347,6 +364,25 @@ impl Drop for Invalidation<'_> {
     }
 }
 
+/// An entry without a value. It does not show whether the key is merely not cached, or its source lacks it too.
+pub(super) struct NotFound<'a> {
+    cache: &'a NearCache,
+    entry: Arc<Entry>,
+}
+
+impl NotFound<'_> {
+    /// Returns whether the source is known to lack the key.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.cache.0.clock.now().0 < self.entry.absent_until.load(Relaxed)
+    }
+
+    /// Records that a later read has found the absence cached for this much longer. An invalidation since then has
+    /// removed the entry, so this has no effect on its successor.
+    pub(super) fn confirm_for(&self, time: Duration) {
+        self.entry.absent_until.store((self.cache.0.clock.now() + time).0, Relaxed);
+    }
+}
+
 struct Entry {
     answer: ReadAnswer,
     fresh_until: Mono,
@@ -354,6 +390,8 @@ struct Entry {
     checkpoint: Option<Checkpoint>,
     /// Time until which the entry is served despite a reset, because fetching it again has failed.
     retry_at: AtomicU64,
+    /// Time until which "not found" also holds for the key's source.
+    absent_until: AtomicU64,
 }
 
 impl Entry {

@@ -68,6 +68,8 @@ pub struct WriteRequest {
     pub retry_age: Option<Duration>,
     /// Whether the key may exceed its bucket's limits, as concurrent writes can make it. Imports and restores need that.
     pub(crate) ignores_limits: bool,
+    /// Whether a node must refuse the write unless the bucket is a cache.
+    pub(crate) requires_cache: bool,
 }
 
 impl WriteRequest {
@@ -96,6 +98,7 @@ impl WriteRequest {
             patch: None,
             retry_age: None,
             ignores_limits: false,
+            requires_cache: false,
         }
     }
 
@@ -181,14 +184,24 @@ impl WriteRequest {
     }
 
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
-    /// here, never dropped. The age of a retry is the exception, because clients add it by themselves.
+    /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if self.is_atomic() {
             let detail = "this Kv implementation supports neither conditions nor patches; it must implement `submit`";
             let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
-        let Self { id, value, options, expires_at, condition: _, patch: _, retry_age: _, ignores_limits: _ } = self;
+        let Self {
+            id,
+            value,
+            options,
+            expires_at,
+            condition: _,
+            patch: _,
+            retry_age: _,
+            ignores_limits: _,
+            requires_cache: _,
+        } = self;
         match (value, expires_at) {
             (Some(value), None) => kv.put(id, value, options),
             (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),

@@ -16,6 +16,12 @@ pub(crate) const LEASE_TIME: Duration = Duration::from_secs(3);
 /// Time after which a lease lapses even if it is renewed, so that a hung loader does not block its key.
 pub(crate) const MAX_LOAD_TIME: Duration = Duration::from_secs(30);
 
+/// Returns the error of a request that expects a cache, and finds a store bucket.
+pub(crate) fn not_a_cache_error(bucket: &Bucket) -> Error {
+    let detail = format!("{bucket} is not a cache: it was deleted, or the cluster lost its settings; create it again");
+    Error::refused(ErrorCode::PreconditionFailed, detail)
+}
+
 /// The way in which a cache bucket answered a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -28,7 +34,7 @@ pub enum CacheOutcome {
     Loaded,
     /// Nothing is cached, and the bucket has no source.
     Miss,
-    /// Another caller holds the lease and is still loading. Repeat the read.
+    /// Another caller holds the lease, or held it when the read began. Repeat the read.
     Pending,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tracing::debug;
 
 use super::api::{CacheKv, CacheOutcome, CacheRead, LEASE_TIME, Lease, LeaseUpdate, MAX_LOAD_TIME, OnMiss};
-use crate::kv::{Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, Value, WriteOptions};
+use super::problem::{CacheProblem, CacheProblemKind};
+use crate::kv::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, Value, WriteOptions};
 use crate::protocol::types::ObjectId;
 
 /// Default limit on the wait for other callers' loaders. It outlasts one hung loader.
@@ -19,7 +20,7 @@ pub enum LoadError<E> {
     /// This caller's loader failed, and no stale value could be used.
     #[error("the loader failed: {0}")]
     Loader(#[source] E),
-    /// The request to Quorate failed.
+    /// The request to Quorate failed. [`get_or_load`] logs such an error instead of returning it.
     #[error(transparent)]
     Kv(#[from] Error),
 }
@@ -31,7 +32,9 @@ pub enum LoadError<E> {
 /// bucket every caller loads, and stores its result unless a second read shows that the key has changed meanwhile. The
 /// latest sibling is returned.
 ///
-/// If the cluster is unavailable, the result of `loader` is returned without being stored.
+/// If the key cannot be read or stored, or other callers' loads take over a minute, this logs a warning and returns the
+/// result of `loader`. A [`BucketHandle`](crate::kv::BucketHandle) also shares such loads, and stops waiting for a
+/// cluster that hangs.
 pub async fn get_or_load<E>(
     kv: &dyn Kv,
     id: ObjectId,
@@ -39,53 +42,42 @@ pub async fn get_or_load<E>(
     write: WriteOptions,
     loader: impl Future<Output = Result<Option<Value>, E>>,
 ) -> Result<Option<Value>, LoadError<E>> {
-    get_or_load_with(kv, id, read, write, Waiting { max_wait: DEFAULT_MAX_WAIT, failure: || None }, loader).await
-}
-
-/// The conditions that end the wait for another caller's loader.
-pub(crate) struct Waiting<F> {
-    pub(crate) max_wait: Duration,
-    /// Returns the error of a loader that has failed meanwhile.
-    pub(crate) failure: F,
-}
-
-/// Works like [`get_or_load`], with the caller's limits on waiting.
-pub(crate) async fn get_or_load_with<E>(
-    kv: &dyn Kv,
-    id: ObjectId,
-    read: ReadOptions,
-    write: WriteOptions,
-    waiting: Waiting<impl Fn() -> Option<E>>,
-    loader: impl Future<Output = Result<Option<Value>, E>>,
-) -> Result<Option<Value>, LoadError<E>> {
-    let found = match kv.as_cache() {
-        None => kv.get(id.clone(), read.clone()).await.map(CacheRead::from),
-        Some(cache) => read_or_lease(cache, &id, &read, waiting).await?,
+    let log =
+        |kind, error: Error| CacheProblem { kind, bucket: id.bucket.clone(), key: None, cause: error.into() }.log();
+    let lookup = Lookup { kv, id: id.clone(), read, write };
+    let now = || kv.as_cache().map(|cache| cache.lease_env().clock.now());
+    let deadline = now().map(|now| now + DEFAULT_MAX_WAIT);
+    let miss = loop {
+        match lookup.read().await {
+            Ok(Found::Answer(read)) => return Ok(latest(&read.answer)),
+            Ok(Found::Miss(miss)) => break Ok(miss),
+            Ok(Found::Pending) if now() < deadline => {}
+            Ok(Found::Pending) => break Err((CacheProblemKind::SlowLoad, still_loading_error(DEFAULT_MAX_WAIT))),
+            Err(error) => break Err((CacheProblemKind::ReadFailed, error)),
+        }
     };
-    let found = match found {
-        Ok(found) => found,
-        Err(error) if is_outage(&error) => {
-            debug!(%error, "cannot read a key; loading it directly");
+    let miss = match miss {
+        Ok(miss) => miss,
+        Err((kind, error)) => {
+            log(kind, error);
             return loader.await.map_err(LoadError::Loader);
         }
-        Err(error) => return Err(error.into()),
     };
-    let value = latest(&found.answer);
-    if let Some((cache, lease)) = kv.as_cache().zip(found.lease) {
-        return LeaseGuard { cache, id, lease, filled: false }.load(loader, write.ttl, value).await;
-    }
-    if value.is_some() || found.status.is_some() {
-        return Ok(value);
-    }
-    let Some(loaded) = loader.await.map_err(LoadError::Loader)? else { return Ok(None) };
-    match store_unless_changed(kv, id, found.answer, &loaded, read, write).await {
-        Ok(newer) => Ok(newer.or(Some(loaded))),
-        Err(error) if is_outage(&error) => {
-            debug!(%error, "cannot store a loaded value");
-            Ok(Some(loaded))
-        }
-        Err(error) => Err(error.into()),
-    }
+    let loaded = match miss.keep_lease_during(loader).await {
+        Ok(loaded) => loaded,
+        Err(error) => return miss.stale_value().map(Some).ok_or(LoadError::Loader(error)),
+    };
+    let newer = miss.fill(loaded.clone()).await.unwrap_or_else(|error| {
+        log(CacheProblemKind::NotStored, error);
+        None
+    });
+    Ok(newer.or(loaded))
+}
+
+/// Returns the error of a caller that has stopped waiting for a lease.
+pub(crate) fn still_loading_error(waited: Duration) -> Error {
+    let detail = format!("other callers are still loading the key after {waited:?}; check their data source");
+    Error::refused(ErrorCode::ReadTimeout, detail)
 }
 
 /// Returns whether a request failed because the cluster is unavailable, and not because it was invalid or denied.
@@ -105,103 +97,123 @@ pub(crate) const fn is_outage(error: &Error) -> bool {
     )
 }
 
-/// Stores a loaded value in a store bucket. If the key has changed since `before`, returns its value instead.
-async fn store_unless_changed(
-    kv: &dyn Kv,
-    id: ObjectId,
-    before: ReadAnswer,
-    loaded: &Value,
-    read: ReadOptions,
-    write: WriteOptions,
-) -> Result<Option<Value>, Error> {
-    // The loaded value would be the latest, and so hide or replace a write made during the load.
-    let current = kv.get(id.clone(), read).await?;
-    if current.etag != before.etag {
-        return Ok(latest(&current));
-    }
-    kv.put(id, loaded.clone(), WriteOptions { context: Some(before.context), ..write }).await?;
-    Ok(None)
-}
-
 fn latest(answer: &ReadAnswer) -> Option<Value> {
     answer.siblings.iter().find_map(|sibling| sibling.value.clone())
 }
 
-/// Repeats the read while other callers are loading, and returns its last result. Fails if the wait is abandoned.
-async fn read_or_lease<E>(
-    cache: &dyn CacheKv,
-    id: &ObjectId,
-    options: &ReadOptions,
-    Waiting { max_wait, failure }: Waiting<impl Fn() -> Option<E>>,
-) -> Result<Result<CacheRead, Error>, LoadError<E>> {
-    let clock = &cache.lease_env().clock;
-    let began = clock.now();
-    loop {
-        let result = cache.read_or(id.clone(), options.clone(), OnMiss::Lease).await;
-        if !matches!(&result, Ok(CacheRead { status: Some(status), .. }) if status.outcome == CacheOutcome::Pending) {
-            return Ok(result);
-        }
-        if let Some(error) = failure() {
-            return Err(LoadError::Loader(error));
-        }
-        if clock.now().since(began) >= max_wait {
-            let detail = format!("other callers are still loading {id} after {max_wait:?}; check their data source");
-            return Err(Error::refused(ErrorCode::ReadTimeout, detail).into());
+/// A key to get or load, and the options of its requests.
+#[derive(Clone)]
+pub(crate) struct Lookup<'a> {
+    pub(crate) kv: &'a dyn Kv,
+    pub(crate) id: ObjectId,
+    pub(crate) read: ReadOptions,
+    pub(crate) write: WriteOptions,
+}
+
+/// The result of a [`Lookup`]'s read.
+pub(crate) enum Found<'a> {
+    /// The key has a value, or a cache has recorded its absence.
+    Answer(Box<CacheRead>),
+    /// This caller must load the key.
+    Miss(Box<Miss<'a>>),
+    /// Another caller has the lease, or has just given it up.
+    Pending,
+}
+
+impl Found<'_> {
+    /// Returns whether the response came from a cache bucket.
+    pub(crate) fn is_from_cache(&self) -> bool {
+        match self {
+            Self::Answer(read) => read.status.is_some(),
+            Self::Miss(miss) => miss.lease.is_some(),
+            Self::Pending => true,
         }
     }
 }
 
-/// Guard that releases a lease if its load fails, panics or is cancelled.
-struct LeaseGuard<'a> {
-    cache: &'a dyn CacheKv,
-    id: ObjectId,
-    lease: Lease,
-    filled: bool,
+impl<'a> Lookup<'a> {
+    /// Reads the key, and requests its lease.
+    pub(crate) async fn read(&self) -> Result<Found<'a>, Error> {
+        let read = match self.kv.as_cache() {
+            Some(cache) => cache.read_or(self.id.clone(), self.read.clone(), OnMiss::Lease).await?,
+            None => self.kv.get(self.id.clone(), self.read.clone()).await?.into(),
+        };
+        let is_miss = match read.status {
+            Some(status) if status.outcome == CacheOutcome::Pending => return Ok(Found::Pending),
+            Some(_) => read.lease.is_some(),
+            None => read.answer.siblings.iter().all(|sibling| sibling.value.is_none()),
+        };
+        if !is_miss {
+            return Ok(Found::Answer(Box::new(read)));
+        }
+        let lease = self.kv.as_cache().zip(read.lease);
+        Ok(Found::Miss(Box::new(Miss { lookup: self.clone(), before: read.answer, lease })))
+    }
 }
 
-impl LeaseGuard<'_> {
-    async fn load<E>(
-        mut self,
-        loader: impl Future<Output = Result<Option<Value>, E>>,
-        ttl: Lifetime,
-        stale: Option<Value>,
-    ) -> Result<Option<Value>, LoadError<E>> {
-        let loaded = tokio::select! {
+/// A key that the caller must load. Dropping it releases the lease, as when the load fails, panics or is cancelled.
+pub(crate) struct Miss<'a> {
+    lookup: Lookup<'a>,
+    before: ReadAnswer,
+    /// `None` in a store bucket, or once the lease has ended.
+    lease: Option<(&'a dyn CacheKv, Lease)>,
+}
+
+impl Miss<'_> {
+    pub(crate) const fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Returns the expired value, if the bucket allows it to replace a failed load.
+    pub(crate) fn stale_value(&self) -> Option<Value> {
+        latest(&self.before)
+    }
+
+    pub(crate) async fn keep_lease_during<T>(&self, load: impl Future<Output = T>) -> T {
+        tokio::select! {
             biased;
-            loaded = loader => match loaded {
-                Ok(loaded) => loaded,
-                Err(error) => return stale.map(Some).ok_or(LoadError::Loader(error)),
-            },
+            loaded = load => loaded,
             never = self.keep_renewing() => match never {},
-        };
-        let update = loaded.clone().map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, ttl));
-        match self.cache.update_lease(self.id.clone(), self.lease, update).await {
-            Ok(()) => self.filled = true,
-            // These would recur on every call, so the caller must learn that nothing is being cached.
-            Err(error) if matches!(error.code, ErrorCode::ValueTooLarge | ErrorCode::BadParameter) => {
-                return Err(error.into());
-            }
-            Err(error) => debug!(%error, "cannot cache a loaded value"),
         }
-        Ok(loaded)
     }
 
     async fn keep_renewing(&self) -> Infallible {
+        let Some((cache, lease)) = self.lease else { return std::future::pending().await };
         loop {
-            self.cache.lease_env().clock.sleep(LEASE_TIME / 3).await;
-            if let Err(error) = self.cache.update_lease(self.id.clone(), self.lease, LeaseUpdate::Renew).await {
+            cache.lease_env().clock.sleep(LEASE_TIME / 3).await;
+            if let Err(error) = cache.update_lease(self.lookup.id.clone(), lease, LeaseUpdate::Renew).await {
                 debug!(%error, "cannot renew a cache lease");
             }
         }
     }
+
+    /// Stores the result of the load. Returns the key's value instead if a store bucket has got one meanwhile.
+    pub(crate) async fn fill(mut self: Box<Self>, loaded: Option<Value>) -> Result<Option<Value>, Error> {
+        let Lookup { kv, id, read, write } = self.lookup.clone();
+        if let Some((cache, lease)) = self.lease {
+            let update = loaded.map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, write.ttl));
+            cache.update_lease(id, lease, update).await?;
+            self.lease = None;
+        } else if let Some(loaded) = loaded {
+            // The loaded value would be the latest, and so hide or replace a write made during the load.
+            let current = kv.get(id.clone(), read).await?;
+            if current.etag != self.before.etag {
+                return Ok(latest(&current));
+            }
+            kv.put(id, loaded, WriteOptions { context: Some(self.before.context.clone()), ..write }).await?;
+        }
+        Ok(None)
+    }
 }
 
-impl Drop for LeaseGuard<'_> {
+impl Drop for Miss<'_> {
     fn drop(&mut self) {
         // Without a runtime, or if the release fails, the lease lapses by itself.
-        if !self.filled && tokio::runtime::Handle::try_current().is_ok() {
-            let release = self.cache.update_lease(self.id.clone(), self.lease, LeaseUpdate::Release);
-            self.cache.lease_env().tasks.spawn(async move { drop(release.await) });
+        if let Some((cache, lease)) = self.lease
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            let release = cache.update_lease(self.lookup.id.clone(), lease, LeaseUpdate::Release);
+            cache.lease_env().tasks.spawn(async move { drop(release.await) });
         }
     }
 }

@@ -135,7 +135,7 @@ impl<C> BucketHandle<C> {
     }
 
     async fn submit(&self, key: &str, mut request: WriteRequest) -> Result<WriteAnswer, HandleError> {
-        request.options = self.overrides.write(self.defaults().await?);
+        request.options = self.overrides.write(self.write_defaults().await?);
         if request.is_delete() {
             request.options.ttl = Lifetime::Unsaid;
         }

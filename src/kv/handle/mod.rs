@@ -3,11 +3,14 @@
 mod atomic;
 mod codec;
 mod error;
-mod failures;
+mod load;
 mod lock;
 mod mergeable;
 mod options;
 mod range;
+mod restore;
+mod shared_loads;
+mod suspension;
 mod transaction;
 mod watch;
 
@@ -22,16 +25,19 @@ use serde::de::DeserializeOwned;
 
 pub use codec::{Codec, Counter, Json, Map, Set};
 pub use error::{BoxError, HandleError};
-use failures::LoadFailures;
 pub use lock::LockGuard;
 use options::{DefaultsCache, Overrides};
 pub use range::{Scan, ScanEntry};
+use restore::ExpectedCache;
+use shared_loads::SharedLoads;
+use suspension::Suspension;
 pub use transaction::Transaction;
 
-use super::cache::{DEFAULT_MAX_WAIT, LoadError, Waiting, get_or_load_with, is_outage};
+use super::cache::{CacheProblem, CacheProblemKind};
 use super::near_cache::{NearCache, is_single_replica};
 use super::{
     BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Session, Value, WriteOptions,
+    WriteRequest,
 };
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, ObjectId};
@@ -57,13 +63,24 @@ pub struct BucketHandle<C = Bytes> {
     kv: Arc<dyn Kv>,
     bucket: Bucket,
     defaults: Arc<DefaultsCache>,
-    load_failures: Arc<LoadFailures>,
+    cache_state: Arc<CacheState>,
+    on_cache_problem: Option<Arc<ProblemHook>>,
     overrides: Overrides,
     /// The near cache inside `kv`, for hits that need no allocation.
     near: Option<NearCache>,
     /// Whether `kv` is a session, which must see every read.
     in_session: bool,
     codec: PhantomData<fn() -> C>,
+}
+
+type ProblemHook = dyn Fn(&CacheProblem) + Send + Sync;
+
+/// The state with which a handle and its clones work around a failing cache.
+#[derive(Default)]
+struct CacheState {
+    loads: SharedLoads,
+    suspension: Suspension,
+    expected: ExpectedCache,
 }
 
 impl BucketHandle {
@@ -73,7 +90,8 @@ impl BucketHandle {
             kv: Arc::new(kv),
             bucket: Bucket::new(bucket)?,
             defaults: Arc::default(),
-            load_failures: Arc::default(),
+            cache_state: Arc::default(),
+            on_cache_problem: None,
             overrides: Overrides::default(),
             near: None,
             in_session: false,
@@ -123,14 +141,15 @@ impl<C: Codec> BucketHandle<C> {
     /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
     /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
     pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
-        let (id, defaults) = (self.id(key)?, self.defaults().await?);
+        let (id, defaults) = (self.id(key)?, self.write_defaults().await?);
         let (read, mut write) = (self.overrides.read(defaults), self.overrides.write(defaults));
         // A handle tuned for fast reads must still see its acknowledged writes here.
         let level = if is_single_replica(read.r) { write.w } else { read.r };
         let found = self.kv.get(id.clone(), uncached(level, read)).await?;
         write.context = Some(found.context.clone());
         let merged = merge(values(found).map(|bytes| Self::decode(key, bytes)).collect::<Result<_, _>>()?);
-        self.kv.put(id, C::encode(&merged).map_err(HandleError::Encode)?, write).await?;
+        let value = C::encode(&merged).map_err(HandleError::Encode)?;
+        self.put_or_delete(WriteRequest::put(id, value).with_options(write)).await?;
         Ok(merged)
     }
 
@@ -140,23 +159,19 @@ impl<C: Codec> BucketHandle<C> {
     /// On a cache bucket, one caller per region runs its loader while the others wait. On a store bucket or a mock,
     /// every caller that misses runs its own.
     ///
-    /// If a loader fails, the callers that wait on this handle or its clones get its message as
-    /// [`HandleError::Loader`]. They wait for at most the handle's [`timeout`](Self::timeout), or a minute if none is
-    /// set. If the cluster is unavailable, the result of `loader` is returned without being stored.
+    /// The only error is [`HandleError::Loader`]. If a loader fails, the callers that wait on this handle or its clones
+    /// get its message. Whatever goes wrong in the cache, the call returns the result of a loader, and
+    /// [reports the problem](Self::on_cache_problem). Concurrent calls on this handle and its clones then share a load.
     pub async fn get_or_load<E: Into<BoxError>>(
         &self,
         key: &str,
         loader: impl Future<Output = Result<Option<C::Item>, E>>,
     ) -> Result<Option<C::Item>, HandleError> {
-        let encoded = async {
-            let item = loader.await.map_err(|error| HandleError::Loader(error.into()))?;
-            item.as_ref().map(C::encode).transpose().map_err(HandleError::Encode)
-        };
-        let bytes = match self.local_hit(key) {
-            Some(bytes) => Some(bytes),
-            None => Box::pin(self.load(key, encoded)).await?,
-        };
-        bytes.map(|bytes| Self::decode(key, bytes)).transpose()
+        if let Some(item) = self.local_hit(key).and_then(|bytes| C::decode(bytes).ok()) {
+            return Ok(Some(item));
+        }
+        let loader = async { loader.await.map_err(Into::into) };
+        Box::pin(load::get_or_load(self, key, loader)).await.map_err(HandleError::Loader)
     }
 
     fn decode(key: &str, bytes: Bytes) -> Result<C::Item, HandleError> {
@@ -173,8 +188,14 @@ impl<C> BucketHandle<C> {
     /// Creates the bucket if needed, and changes only the given settings, such as `json!({"role": "cache", "ttl": "5m"})`.
     /// Call this at startup: it keeps an operator's other settings, and if the node already has the given values, it
     /// writes nothing and needs neither a majority nor the manage right. A null resets a setting, and may write each time.
+    ///
+    /// After `"role": "cache"`, this handle and its clones never write to a store bucket of that name. If the cluster
+    /// loses the cache, their next write or [`get_or_load`](Self::get_or_load) creates it again.
     pub async fn ensure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
-        let result = self.kv.ensure_bucket(self.bucket.clone(), settings).await;
+        let result = self.kv.ensure_bucket(self.bucket.clone(), settings.clone()).await;
+        if restore::are_acceptable(&result) {
+            self.cache_state.expected.add(&settings);
+        }
         self.defaults.clear();
         Ok(result?)
     }
@@ -188,6 +209,9 @@ impl<C> BucketHandle<C> {
             Err(error) if error.code == ErrorCode::PreconditionRequired => attempt().await,
             result => result,
         };
+        if restore::are_acceptable(&result) {
+            self.cache_state.expected.replace(&settings);
+        }
         self.defaults.clear();
         Ok(result?)
     }
@@ -217,10 +241,18 @@ impl<C> BucketHandle<C> {
     }
 
     /// Returns a handle that allows `timeout` for each request, instead of one second. It also limits the wait for
-    /// another caller's loader in [`get_or_load`](Self::get_or_load).
+    /// another caller's lease in [`get_or_load`](Self::get_or_load), which is otherwise a minute.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         self.with(Overrides { timeout: Some(timeout), ..self.overrides })
+    }
+
+    /// Returns a handle that calls `hook` for each failure that [`get_or_load`](Self::get_or_load) works around, and
+    /// when it finds its cache's settings lost. The hook must not block. Without one, a process logs a warning for each
+    /// kind of problem at most every ten seconds.
+    #[must_use]
+    pub fn on_cache_problem(&self, hook: impl Fn(&CacheProblem) + Send + Sync + 'static) -> Self {
+        Self { on_cache_problem: Some(Arc::new(hook)), ..self.clone() }
     }
 
     /// Returns a handle in a new [`Session`]: at any level, it reads its own writes and never sees a key go back in
@@ -235,7 +267,8 @@ impl<C> BucketHandle<C> {
             kv: Arc::clone(&self.kv),
             bucket: self.bucket.clone(),
             defaults: Arc::clone(&self.defaults),
-            load_failures: Arc::clone(&self.load_failures),
+            cache_state: Arc::clone(&self.cache_state),
+            on_cache_problem: self.on_cache_problem.clone(),
             overrides,
             near: self.near.clone(),
             in_session: self.in_session,
@@ -271,40 +304,40 @@ impl<C> BucketHandle<C> {
         Ok(self.kv.get(id, self.overrides.read(defaults)).await?)
     }
 
-    async fn load(
-        &self,
-        key: &str,
-        loader: impl Future<Output = Result<Option<Value>, HandleError>>,
-    ) -> Result<Option<Bytes>, HandleError> {
-        let (id, failures) = (self.id(key)?, self.load_failures.watch(key));
-        let loader = failures.run(loader);
-        let defaults = match self.near_lookup(&id).await {
-            Ok((_, Some(bytes))) => return Ok(Some(bytes)),
-            Ok((defaults, None)) => defaults,
-            Err(error) if is_outage(&error) => return Ok(loader.await?.map(|value| value.bytes)),
-            Err(error) => return Err(error.into()),
-        };
-        let (read, write) = (self.overrides.read(defaults), self.overrides.write(defaults));
-        let max_wait = self.overrides.timeout.unwrap_or(DEFAULT_MAX_WAIT);
-        let waiting = Waiting { max_wait, failure: || failures.failure() };
-        let _invalidation = self.near.as_ref().map(|near| near.invalidate_on_drop(id.clone()));
-        match get_or_load_with(&*self.kv, id, uncached(read.r, read), write, waiting, loader).await {
-            Ok(value) => Ok(value.map(|value| value.bytes)),
-            Err(LoadError::Loader(error)) => Err(error),
-            Err(LoadError::Kv(error)) => Err(error.into()),
+    fn report(&self, kind: CacheProblemKind, key: Option<&str>, cause: impl Into<BoxError>) {
+        let problem = CacheProblem { kind, bucket: self.bucket.clone(), key: key.map(Into::into), cause: cause.into() };
+        match &self.on_cache_problem {
+            Some(hook) => hook(&problem),
+            None => problem.log(),
         }
     }
 
-    /// Returns the bucket's defaults, and the key's value if a read through the near cache finds one.
-    async fn near_lookup(&self, id: &ObjectId) -> Result<(BucketDefaults, Option<Bytes>), Error> {
+    /// Begins a write, and returns the bucket's defaults for it.
+    async fn write_defaults(&self) -> Result<BucketDefaults, Error> {
+        self.cache_state.loads.record_write();
         let defaults = self.defaults().await?;
-        let Some(near) = self.readable_near_cache() else { return Ok((defaults, None)) };
-        Ok((defaults, near.fetch_unexpired(id, self.overrides.read(defaults)).await?))
+        if defaults.is_store && self.cache_state.expected.is_set() {
+            return Box::pin(restore::before_write(self)).await;
+        }
+        Ok(defaults)
+    }
+
+    /// Sends a write without a condition. A node refuses it if the handle's cache is gone, which restores the cache.
+    async fn put_or_delete(&self, mut request: WriteRequest) -> Result<(), Error> {
+        request.requires_cache = self.cache_state.expected.is_set();
+        let retry = request.requires_cache.then(|| request.clone());
+        match (self.kv.submit(request).await, retry) {
+            (Err(error), Some(retry)) if restore::is_refusal(&error) => {
+                Box::pin(restore::before_write(self)).await?;
+                self.kv.submit(retry).await.map(drop)
+            }
+            (result, _) => result.map(drop),
+        }
     }
 
     /// Writes a value, or a tombstone for `None`, over the key's current values.
     async fn replace(&self, key: &str, value: Option<Value>) -> Result<(), HandleError> {
-        let (id, defaults) = (self.id(key)?, self.defaults().await?);
+        let (id, defaults) = (self.id(key)?, self.write_defaults().await?);
         let result = match self.write(id.clone(), value.clone(), defaults).await {
             // The bucket's settings have changed, or it is a cache whose backing bucket rejects blind writes.
             Err(error) if error.code == ErrorCode::ContextRequired && !defaults.needs_context => {
@@ -326,11 +359,11 @@ impl<C> BucketHandle<C> {
                 Err(error) => return Err(error),
             }
         }
-        match value {
-            Some(value) => self.kv.put(id, value, write).await?,
-            None => self.kv.delete(id, WriteOptions { ttl: Lifetime::default(), ..write }).await?,
+        let request = match value {
+            Some(value) => WriteRequest::put(id, value).with_options(write),
+            None => WriteRequest::delete(id).with_options(WriteOptions { ttl: Lifetime::default(), ..write }),
         };
-        Ok(())
+        self.put_or_delete(request).await
     }
 }
 

@@ -51,6 +51,10 @@ impl DefaultsCache {
         self.fetched.load().as_deref().map(|(defaults, _)| *defaults)
     }
 
+    pub(super) fn set(&self, defaults: BucketDefaults) {
+        self.fetched.store(Some(Arc::new((defaults, self.clock.now()))));
+    }
+
     pub(super) fn clear(&self) {
         self.fetched.store(None);
     }

@@ -73,7 +73,7 @@ impl<C: Codec> BucketHandle<C> {
             let detail = format!("the version of {} is unconfirmed; scan at quorum, or read the key again", entry.key);
             return Err(Error::refused(ErrorCode::ContextRequired, detail).into());
         };
-        let options = WriteOptions { context: Some(context), ..self.overrides.write(self.defaults().await?) };
+        let options = WriteOptions { context: Some(context), ..self.overrides.write(self.write_defaults().await?) };
         let id = ObjectId::new(self.bucket.clone(), entry.key.clone());
         self.kv.put(id, C::encode(value).map_err(HandleError::Encode)?, options).await?;
         Ok(())

@@ -83,7 +83,7 @@ impl<C> BucketHandle<C> {
         if reads.is_empty() && writes.is_empty() {
             return Ok(true);
         }
-        let options = self.overrides.write(self.defaults().await?);
+        let options = self.overrides.write(self.write_defaults().await?);
         let condition = |read: Option<_>| read.map_or(Condition::Absent, |(_, version)| Condition::Version(version));
         let operation =
             |value: Option<_>| value.map_or(KeyOperation::Delete, |new| KeyOperation::Put(new, options.ttl));

@@ -47,8 +47,17 @@ impl ItemDocument {
         use crate::kv::batch::{BatchItem, Operation};
         use crate::kv::{Condition, WriteRequest};
 
-        let WriteRequest { id, value, options, expires_at, condition, patch, retry_age: _, ignores_limits } = match item
-        {
+        let WriteRequest {
+            id,
+            value,
+            options,
+            expires_at,
+            condition,
+            patch,
+            retry_age: _,
+            ignores_limits,
+            requires_cache: _,
+        } = match item {
             BatchItem::Read(id, options) => {
                 let document = OperationDocument::of(Operation::Get(id, options))?;
                 return Ok(Self { document, extra: ExtraFields::default(), update: None });

@@ -6,6 +6,9 @@ use crate::kv::cache::CacheOutcome;
 pub const CACHE_STATUS: &str = "cache-status";
 /// Header that requests, grants, renews or ends a load lease.
 pub const LEASE: &str = "quorate-lease";
+/// Request header that makes a write fail unless its bucket has this role.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const ROLE: &str = "quorate-role";
 /// Error code of a failed origin request.
 pub const ORIGIN_FAILED: &str = "origin_failed";
 

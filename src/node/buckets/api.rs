@@ -126,7 +126,9 @@ pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDef
     node.inner.state.ensure_serving()?;
     let kind = node.inner.state.newest_layout()?.settings(bucket).kind();
     let load_timeout = node.load_timeout(bucket).unwrap_or_default();
-    let defaults = BucketDefaults::new(&node.inner.catalog.rules_of(bucket), Some(kind), load_timeout);
+    let rules = node.inner.catalog.rules_of(bucket);
+    let defaults = BucketDefaults::new(&rules, Some(kind), load_timeout)
+        .with_negative_ttl(node.cache_view(bucket).as_ref(), rules.ttl);
     Ok(BucketDefaults { max_clock_drift: node.lock_clock_drift(bucket), ..defaults })
 }
 

@@ -20,7 +20,7 @@ use crate::features::cache::CacheBucket;
 use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
 use crate::kv::Outcome;
-use crate::kv::cache::{CacheRead, OnMiss};
+use crate::kv::cache::{CacheRead, OnMiss, not_a_cache_error};
 use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
@@ -163,6 +163,9 @@ impl Requests {
         let kind = self.catalog.kind_of(&request.id.bucket);
         if kind == Some(BucketKind::Cache) {
             self.wait_for_cache_settings(&mut request).await;
+        } else if request.requires_cache {
+            self.node.ensure_serving()?;
+            return Err(not_a_cache_error(&request.id.bucket));
         }
         // In a linearizable bucket, this node may have made the earlier attempt itself.
         let is_first = request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);

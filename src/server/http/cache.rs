@@ -8,7 +8,7 @@ use super::headers::{CACHE_STATUS, Headers};
 use super::params::header_text;
 use super::problem::Problem;
 use crate::kv::cache::{CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
-use crate::kv::wire::cache::{LEASE, status_text};
+use crate::kv::wire::cache::{LEASE, ROLE, status_text};
 use crate::kv::{Lifetime, ReadAnswer, ReadOptions, Value};
 use crate::protocol::types::{Bucket, ObjectId};
 use crate::server::listener::limits::RequestLimits;
@@ -18,6 +18,15 @@ fn bad_lease() -> Problem {
     Problem::bad_parameter(
         "Quorate-Lease must be `acquire` on a read, or `fill`, `renew` or `release` and the granted lease on a write",
     )
+}
+
+/// Returns whether a write applies only if its bucket is a cache.
+pub(super) fn requires_cache(request: &HeaderMap) -> Result<bool, Problem> {
+    match header_text(request, ROLE)? {
+        None => Ok(false),
+        Some("cache") => Ok(true),
+        Some(_) => Err(Problem::bad_parameter("Quorate-Role must be `cache`; remove it to write to any bucket")),
+    }
 }
 
 /// Returns the limits of a read, with a default timeout that allows for a load from the bucket's source.

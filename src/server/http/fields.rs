@@ -261,6 +261,12 @@ const UPDATE_LEASE: FieldSpec = field(
     ValueFormat::Pattern("^(fill|renew|release) [0-9a-f]{1,32}-[0-9a-f]{1,16}$"),
     "on a PUT or DELETE, report on a cache load instead: `fill`, `renew` or `release`, followed by the lease",
 );
+const ROLE: FieldSpec = field(
+    "Quorate-Role",
+    ValueFormat::OneOf(&["cache"]),
+    "`cache` makes a write fail with 412 unless the bucket is a cache, so that a cluster that has lost the bucket's \
+     settings does not store the value permanently",
+);
 
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =
     &[FLOOR, IF_NONE_MATCH, ACQUIRE_LEASE, CONSISTENCY, X_CONSISTENCY, R, IF_OBJECT_MATCHES, TRACEPARENT];
@@ -276,6 +282,7 @@ pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     IF_NO_VALUE,
     META,
     UPDATE_LEASE,
+    ROLE,
     CONSISTENCY,
     X_CONSISTENCY,
     W,
@@ -290,6 +297,7 @@ pub(super) const DELETE_REQUEST_HEADERS: &[FieldSpec] = &[
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     UPDATE_LEASE,
+    ROLE,
     CONSISTENCY,
     X_CONSISTENCY,
     W,

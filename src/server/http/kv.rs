@@ -160,8 +160,16 @@ async fn handle_object(
         let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
         let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
         let retry_age = params::retry_age(&parts.headers)?;
-        let request =
-            WriteRequest { options, expires_at, condition, retry_age, ignores_limits, ..WriteRequest::delete(id) };
+        let requires_cache = cache::requires_cache(&parts.headers)?;
+        let request = WriteRequest {
+            options,
+            expires_at,
+            condition,
+            retry_age,
+            ignores_limits,
+            requires_cache,
+            ..WriteRequest::delete(id)
+        };
         atomic::authorize_write(api, &caller, &request)?;
         // The request does not have its patch yet, because that is in the body.
         if parts.method == Method::PATCH {

@@ -2,6 +2,7 @@
 
 mod backing;
 mod entries;
+mod fallback;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod faults;
 mod loader;

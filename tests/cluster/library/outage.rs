@@ -46,19 +46,19 @@ async fn timeout_limits_the_wait_for_another_loader() {
     let nodes = cluster(1).await;
     let bucket = nodes[0].open_bucket("c").unwrap().timeout(Duration::from_millis(100));
     bucket.configure(json!({"role": "cache"})).await.unwrap();
-    // Without the limit, the call outlasts this lease and then loads.
+    // Without the limit, the call outlasts this lease, takes the next and fills the cache.
     assert!(nodes[0].read_or(id("c", "k"), ReadOptions::default(), OnMiss::Lease).await.unwrap().lease.is_some());
-    let result = load(&bucket, "unused").await;
-    assert!(matches!(&result, Err(HandleError::Kv(error)) if error.code == ErrorCode::ReadTimeout), "{result:?}");
+    assert_eq!(load(&bucket, "direct").await.unwrap(), Some("direct".into()));
+    assert_eq!(bucket.get("k").await.unwrap(), None);
     stop(nodes).await;
 }
 
 #[tokio::test]
-async fn loader_runs_in_an_outage_but_not_after_a_rejection() {
+async fn loader_runs_in_an_outage_and_after_a_rejection() {
     let mock = Arc::new(MockKv::default());
     let bucket = mock.open_bucket("b").unwrap();
     mock.fail_next(Error::refused(ErrorCode::Unauthorized, "wrong token"));
-    assert!(matches!(load(&bucket, "unused").await, Err(HandleError::Kv(_))));
+    assert_eq!(load(&bucket, "denied").await.unwrap(), Some("denied".into()));
     let outage = || mock.fail_next(Error::refused(ErrorCode::QuorumUnavailable, "1 of 3 replicas is up"));
     outage();
     assert_eq!(load(&bucket, "direct").await.unwrap(), Some("direct".into()));
