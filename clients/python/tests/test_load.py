@@ -11,7 +11,7 @@ import pytest
 from cluster import DEADLINE, until
 from proxy import proxy
 
-from quorate import JSON, AsyncClient, Client, ErrorCode, NotAppliedError
+from quorate import JSON, AsyncClient, Client, ErrorCode
 
 # Prints "calling", then "loading" if it gets the lease, and then the value. Its loader returns a line of its input.
 PROCESS = """
@@ -78,8 +78,10 @@ def test_a_waiter_takes_over_from_a_holder_that_dies(cluster, client, start, key
     holder = start(cluster.endpoints[1])
     assert [holder.stdout.readline(), holder.stdout.readline()] == ["calling\n", "loading\n"]
     bucket = client.bucket("cached", JSON)
-    with pytest.raises(NotAppliedError, match="other callers are still loading"):
-        bucket.get_or_load(key, never, max_wait=0.01, timeout=3)
+    problems = []
+    with Client(cluster.endpoints, on_cache_problem=problems.append) as impatient:
+        assert impatient.bucket("cached", JSON).get_or_load(key, lambda: 9, max_wait=0.01, timeout=3) == 9
+    assert [problem.kind for problem in problems] == ["slow_load"]
     holder.kill()
     assert bucket.get_or_load(key, lambda: 8) == 8
     assert bucket.get(key).value == 8
@@ -91,14 +93,19 @@ def test_values_and_absence_are_cached(client, key):
     assert [bucket.get_or_load(f"{key}/none", loader) for loader in (lambda: None, never)] == [None, None]
 
 
-@pytest.mark.parametrize(
-    ("loader", "error"),
-    [(fail, OSError), (sys.exit, SystemExit), (object, TypeError), (lambda: "x" * (1 << 20), NotAppliedError)],
-)
+@pytest.mark.parametrize(("loader", "error"), [(fail, OSError), (sys.exit, SystemExit)])
 def test_a_failed_load_releases_the_lease(watched, key, loader, error):
     bucket, _, actions = watched
     with pytest.raises(error):
         bucket.get_or_load(key, loader)
+    until(lambda: "release" in actions())
+    assert bucket.get_or_load(key, lambda: 1) == 1
+
+
+@pytest.mark.parametrize("loader", [object, lambda: "x" * (1 << 20)])
+def test_a_value_that_cannot_be_cached_releases_the_lease(watched, key, loader):
+    bucket, _, actions = watched
+    bucket.get_or_load(key, loader)
     until(lambda: "release" in actions())
     assert bucket.get_or_load(key, lambda: 1) == 1
 
@@ -147,12 +154,13 @@ def test_a_delete_during_a_load_wins(client, key, name):
     assert not bucket.get(key).exists
 
 
-def test_the_loader_answers_in_an_outage_but_not_after_a_rejection(cluster, client, key):
+def test_the_loader_answers_in_an_outage_and_after_a_rejection(cluster, key):
     with Client(cluster.unused_endpoint, max_attempts=1) as cut_off:
         assert cut_off.bucket("cached", JSON).get_or_load(key, lambda: 1) == 1
-    with pytest.raises(NotAppliedError) as refused:
-        client.bucket("cached").get_or_load(key, never, r="most")
-    assert refused.value.code is ErrorCode.BAD_PARAMETER
+    problems = []
+    with Client(cluster.endpoints, timeout=30, on_cache_problem=problems.append) as client:
+        assert client.bucket("cached", JSON).get_or_load(key, lambda: 2, r="most") == 2
+    assert [(problem.key, problem.cause.code) for problem in problems] == [(key, ErrorCode.BAD_PARAMETER)]
 
 
 def test_a_loaded_value_reaches_the_near_cache(cluster, key):

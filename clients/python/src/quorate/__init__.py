@@ -18,6 +18,7 @@ from ._errors import (
 from ._explain import Explain, ExplainedReplica, ExplainedStep
 from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
+from ._problems import CacheProblem, CacheProblemKind
 from ._results import ChangePage, Entry, ReadResult, Sibling, WriteResult
 from ._sync import Bucket, Client, Lock, Transaction
 
@@ -30,6 +31,8 @@ __all__ = [
     "AsyncLock",
     "AsyncTransaction",
     "Bucket",
+    "CacheProblem",
+    "CacheProblemKind",
     "ChangePage",
     "Client",
     "Codec",

@@ -7,6 +7,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
+from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
@@ -34,6 +35,7 @@ from ._operations import (
     checked,
 )
 from ._plan import Plan
+from ._problems import Reporter
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._runners import AsyncRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
@@ -51,6 +53,7 @@ class AsyncClient:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
+        self._caches = CacheStates(Reporter(options.get("on_cache_problem")))
         near = options.get("near_cache")
         self._near = None if near is None else NearCache(self._nodes, near)
         self._runner = AsyncRunner(self._nodes.httpx_options())
@@ -64,7 +67,9 @@ class AsyncClient:
     def bucket(self, name: str, codec: Codec[Any] = BYTES, **options: Unpack[BucketOptions]) -> "AsyncBucket[Any]":
         """Returns a handle whose values have the codec's type, and whose requests default to these options."""
         defaults = checked(options, BucketOptions)
-        return AsyncBucket(self, BucketCore(self._nodes, self._settings, name, codec, defaults, self._near))
+        return AsyncBucket(
+            self, BucketCore(self._nodes, self._settings, name, codec, defaults, self._near, self._caches.of(name))
+        )
 
     def near_cache_stats(self) -> NearCacheStats:
         """Returns the counts and size of this process's near cache."""
@@ -110,7 +115,8 @@ class AsyncBucket(Generic[T]):
     ) -> T | None:
         """Returns the key's value. On a miss it stores what `loader` returns, which is `None` for "not found".
 
-        In a cache bucket, one caller per region loads while the others wait.
+        In a cache bucket, one caller per region loads while the others wait. Whatever goes wrong in the cache, the
+        call returns a loader's result, and reports the problem to `on_cache_problem` or the log.
         """
         return await self._client._run(Load(self._core, key, loader, options).run())
 

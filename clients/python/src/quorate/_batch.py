@@ -32,6 +32,10 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
             raise TypeError("an operation in a batch has no timeout of its own; set it on the bucket handle")
         documents.append(bucket.encode(operation))
 
+    # The operations of a batch cannot require a cache.
+    if bucket.cache.restore and any(document["op"] != "get" for document in documents):
+        yield from bucket.cache.restore()
+
     reads = {}
     for index, document in enumerate(documents):
         if read := (yield from bucket.context_read(document)):

@@ -3,20 +3,21 @@
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from typing import Any, Generic, Self, TypeVar
-from weakref import WeakValueDictionary
 
 import httpx
 
 from . import _wire as wire
+from ._cache_state import CacheState
 from ._codecs import Codec
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._near_cache import SINGLE_REPLICA, NearCache
 from ._operations import Duration, Get, Increment, Key, Operation, Put, UpdateOptions, checked
 from ._plan import Plan, Sleep, backoff
+from ._problems import CacheProblem, CacheProblemKind
 from ._results import ReadResult, WriteResult
 from ._session import Floors
 from ._wire import Document
@@ -40,6 +41,9 @@ class Settings:
     """Whether a write without a context would become a sibling or be rejected."""
     max_clock_drift: float | None
     """Set only in a linearizable bucket."""
+    is_cache: bool
+    negative_ttl: float
+    """The longest time for which a cache records the absence of a key."""
     fetched_at: float
 
     @classmethod
@@ -49,14 +53,9 @@ class Settings:
         needs_context = policy == "reject" or (policy == "sibling" and body["mode"] == "siblings")
         drift = wire.parse_duration(drift) if body["mode"] == "linearizable" else None
         is_cache = body["role"] == "cache"
-        return cls("one" if is_cache else body["r"], body["w"], needs_context and not is_cache, drift, time.monotonic())
-
-
-class LoadCallers:
-    """The concurrent calls of `get_or_load` for one key."""
-
-    error: Exception | None = None
-    """The error of a loader that has failed since they began."""
+        negative_ttl = min(wire.parse_duration(body.get(name) or "") for name in ("negative_ttl", "ttl"))
+        r = "one" if is_cache else body["r"]
+        return cls(r, body["w"], needs_context and not is_cache, drift, is_cache, negative_ttl, time.monotonic())
 
 
 @dataclass(frozen=True)
@@ -69,8 +68,8 @@ class BucketCore(Generic[T]):
     codec: Codec[T]
     defaults: dict[str, Any]
     near: NearCache | None
+    cache: CacheState
     floors: Floors | None = None
-    load_callers: WeakValueDictionary[str, LoadCallers] = field(default_factory=WeakValueDictionary)
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,128}", self.name) or self.name in (".", ".."):
@@ -96,15 +95,29 @@ class BucketCore(Generic[T]):
         """Returns the name of a key in the near cache."""
         return f"{self.name}/{key_b64}"
 
+    def report(self, kind: CacheProblemKind, key: Key | None, cause: Exception) -> None:
+        self.cache.reporter.report(CacheProblem(kind, self.name, key, cause))
+
+    def forget(self, keys_b64: list[str]) -> None:
+        """Removes keys from the near cache."""
+        if self.near:
+            for key_b64 in keys_b64:
+                self.near.table.remove(self.object_name(key_b64))
+
     @contextmanager
     def invalidating(self, keys_b64: list[str]) -> Iterator[None]:
         """Removes keys from the near cache after a write, which may take effect even if it fails or is cancelled."""
+        if keys_b64:
+            self.cache.activity.loads.record_write()
         try:
             yield
         finally:
-            if self.near:
-                for key_b64 in keys_b64:
-                    self.near.table.remove(self.object_name(key_b64))
+            self.forget(keys_b64)
+
+    def reads_near(self, read: Document) -> bool:
+        """Returns whether a near cache may answer a read, as far as the bucket's settings are known."""
+        settings = self.settings_by_bucket.get(self.name)
+        return not read.get("explain") and read.get("r", settings and settings.r) in SINGLE_REPLICA
 
     def _near_floors(self, document: Document) -> Floors | None:
         """Returns the near cache's tokens if a request uses them, as writes and reads of one replica do."""
@@ -194,6 +207,22 @@ class BucketCore(Generic[T]):
 
     def _run(self, operation: Operation[T], decode: Callable[[Document], R]) -> Plan[R]:
         document = self.encode(operation)
+        if document["op"] not in ("put", "delete") or document.keys() & {"if_match", "if_none_match"}:
+            return (yield from self._send_with_context(document, decode))
+        # In an outage, the write may fail before it is sent.
+        self.cache.activity.loads.record_write()
+        restore = self.cache.restore
+        if restore is None:
+            return (yield from self._send_with_context(document, decode))
+        # A store bucket would keep the value permanently. Older nodes ignore the header, so check the settings too.
+        document["role"] = "cache"
+        if (yield from self.settings(document.get("timeout"))).is_cache:
+            with suppress(ConditionFailedError):
+                return (yield from self._send_with_context(dict(document), decode))
+        yield from restore()
+        return (yield from self._send_with_context(document, decode))
+
+    def _send_with_context(self, document: Document, decode: Callable[[Document], R]) -> Plan[R]:
         if read := (yield from self.context_read(document)):
             try:
                 document["context"] = yield from self.send(read, lambda result: result["context"])

@@ -3,6 +3,9 @@
 A PUT replaces all settings, so the plan reads them, merges the named ones, and writes on condition of the ETag. Before
 release 0.6.0, two writes at the same moment can both succeed despite that, and the later one wins. The plan therefore
 reads the settings again after a write.
+
+A client remembers the settings of its caches. If the cluster loses one, the name becomes a store bucket, which would
+keep cached values permanently and could then not become a cache. The client therefore creates it again.
 """
 
 import random
@@ -10,16 +13,18 @@ import re
 import time
 from collections.abc import Mapping
 from fractions import Fraction
-from typing import Any, Literal, TypedDict
+from functools import partial
+from typing import Any, Literal, TypedDict, cast
 
 import httpx
 
 from . import _wire as wire
 from ._bucket import BucketCore, Settings
+from ._cache_state import not_a_cache_error
 from ._codecs import encode_json
-from ._errors import ErrorCode, RequestError, UnknownOutcomeError
+from ._errors import ErrorCode, NotAppliedError, RequestError, UnknownOutcomeError
 from ._operations import Duration, Level
-from ._plan import Plan, Sleep, backoff
+from ._plan import Plan, Signal, Sleep, backoff
 from ._wire import Document
 
 _DURATIONS = ("ttl", "negative_ttl", "stale_while_revalidate", "stale_if_error", "origin_timeout")
@@ -44,6 +49,7 @@ _READ_ONLY = (
 _CHECK_DELAY = (0.25, 0.75)
 # If this many writes leave the same settings, the node has them in another spelling, or another client restores them.
 _MAX_FUTILE_WRITES = 2
+_RESTORE_TIMEOUT = 30
 
 
 class BucketSettings(TypedDict, total=False):
@@ -118,6 +124,46 @@ def _own_settings(view: Document) -> Document:
 
 
 def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[None]:
+    try:
+        yield from _write_until_set(bucket, settings, timeout)
+    except RequestError as error:
+        # An outage does not show that the settings are invalid.
+        if error.is_transient:
+            _remember(bucket, settings)
+        raise
+    _remember(bucket, settings)
+
+
+def _remember(bucket: BucketCore[Any], settings: BucketSettings) -> None:
+    cache = bucket.cache
+    named: dict[str, Any] = {n: value for n, value in settings.items() if value is not None or n in _NO_GUARD_RAILS}
+    if "regions" in named:
+        named["regions"] = {**cache.ensured.get("regions", {}), **named["regions"]}
+    cache.ensured = cache.ensured | named
+    cache.restore = partial(_restore, bucket) if cache.ensured.get("role") == "cache" else None
+
+
+def _restore(bucket: BucketCore[Any]) -> Plan[None]:
+    """Creates a cache again if it is gone. An existing one stays as it is, because an operator may have changed it."""
+    activity = bucket.cache.activity
+    if activity.restored:
+        yield Sleep(_RESTORE_TIMEOUT, until=activity.restored)
+    restored = activity.restored = Signal()
+    try:
+        if (yield from bucket.settings(refresh=True)).is_cache:
+            return
+        bucket.report("settings_lost", None, not_a_cache_error(bucket.name))
+        try:
+            yield from _write_until_set(bucket, cast(BucketSettings, bucket.cache.ensured), _RESTORE_TIMEOUT)
+        except RequestError as error:
+            bucket.report("settings_lost", None, error)
+            # The write that waits for this has not been sent.
+            raise NotAppliedError(error.args[0]) from None
+    finally:
+        restored.set()
+
+
+def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[None]:
     def decode(response: httpx.Response) -> tuple[str | None, Document]:
         bucket.settings_by_bucket[bucket.name] = Settings.decode(response)
         view = response.json()

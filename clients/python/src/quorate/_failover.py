@@ -25,6 +25,7 @@ import httpx
 from ._errors import ErrorCode, Failure
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
+from ._problems import CacheProblem
 from ._trace import InjectTrace, trace_headers
 from ._wire import Request, decode_failure, format_duration, seconds
 
@@ -48,6 +49,8 @@ class ClientOptions(TypedDict, total=False):
     near_cache: NearCacheOptions
     inject_trace: InjectTrace
     """Adds `traceparent` and `tracestate` to a dict before each request, like OpenTelemetry's `propagate.inject`."""
+    on_cache_problem: Callable[[CacheProblem], None]
+    """Gets each failure that `get_or_load` works around, instead of the logger `quorate`. It must not block."""
 
 
 def _parse_endpoint(text: str) -> str:

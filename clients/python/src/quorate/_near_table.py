@@ -32,6 +32,8 @@ class Cached:
     """The epoch in which the read was sent."""
     retry_at: float = 0
     """The time until which it is served despite a reset, because fetching it again has failed."""
+    absent_until: float = 0
+    """The time until which a key without a value is known to be missing from its source too."""
 
     def is_fresh(self, now: float) -> bool:
         return now < self.fresh_until and (self.epoch.is_current or now < self.retry_at)

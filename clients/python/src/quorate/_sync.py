@@ -8,6 +8,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
+from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
@@ -35,6 +36,7 @@ from ._operations import (
     checked,
 )
 from ._plan import Plan
+from ._problems import Reporter
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._runners import BlockingRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
@@ -52,6 +54,7 @@ class Client:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
+        self._caches = CacheStates(Reporter(options.get("on_cache_problem")))
         near = options.get("near_cache")
         self._near = None if near is None else NearCache(self._nodes, near)
         self._runner = BlockingRunner(self._nodes.httpx_options())
@@ -65,7 +68,9 @@ class Client:
     def bucket(self, name: str, codec: Codec[Any] = BYTES, **options: Unpack[BucketOptions]) -> "Bucket[Any]":
         """Returns a handle whose values have the codec's type, and whose requests default to these options."""
         defaults = checked(options, BucketOptions)
-        return Bucket(self, BucketCore(self._nodes, self._settings, name, codec, defaults, self._near))
+        return Bucket(
+            self, BucketCore(self._nodes, self._settings, name, codec, defaults, self._near, self._caches.of(name))
+        )
 
     def near_cache_stats(self) -> NearCacheStats:
         """Returns the counts and size of this process's near cache."""
@@ -109,7 +114,8 @@ class Bucket(Generic[T]):
     def get_or_load(self, key: Key, loader: Callable[[], T | None], **options: Unpack[LoadOptions]) -> T | None:
         """Returns the key's value. On a miss it stores what `loader` returns, which is `None` for "not found".
 
-        In a cache bucket, one caller per region loads while the others wait.
+        In a cache bucket, one caller per region loads while the others wait. Whatever goes wrong in the cache, the
+        call returns a loader's result, and reports the problem to `on_cache_problem` or the log.
         """
         return self._client._run(Load(self._core, key, loader, options).run())
 

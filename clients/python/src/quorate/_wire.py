@@ -32,6 +32,7 @@ _HEADERS = {
     "content_type": "content-type",
     "if_none_match": "if-none-match",
     "lease": "quorate-lease",
+    "role": "quorate-role",
 }
 
 
@@ -195,7 +196,7 @@ def result_document(response: httpx.Response) -> Document:
     floor, explain = headers["quorate-floor"], _explain_header(response)
     if response.content:
         cache = {"cache_status": headers.get("cache-status"), "lease": headers.get("quorate-lease")}
-        return {"explain": explain, **response.json(), "floor": floor, **cache}
+        return {"explain": explain, **response.json(), "floor": floor, "age": headers.get("age"), **cache}
     etag = headers.get("etag", "").strip('"') or None
     context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
     return {"floor": floor, "etag": etag, "context": context, "replayed": replayed, "explain": explain}
