@@ -10,7 +10,7 @@ import { formatJson } from './json.js';
 import type { CallOptions, Operation } from './options.js';
 import { randomId } from './random.js';
 import { ReadResult, type WriteResult } from './results.js';
-import { backoff, sleep } from './time.js';
+import { abortable, backoff, sleep } from './time.js';
 
 const MAX_OPERATIONS = 100;
 /** A node accepts 4 MiB. The rest is left for floor tokens. */
@@ -34,6 +34,9 @@ export async function batch<T>(
     document: core.encode(operation),
     repeat: operation.op !== 'get' && operation.repeat,
   }));
+  // The operations of a batch cannot require a cache.
+  const { restore } = core.cache;
+  if (restore && items.some(({ document }) => document.op !== 'get')) await abortable(restore(), options.signal);
   const reads = new Map<Item<T>, Item<T>>();
   for (const [index, item] of items.entries()) {
     const document = await core.contextRead(operations[index]!, item.document, options);

@@ -63,7 +63,8 @@ export class Bucket<T> {
   /**
    * Returns the key's value. On a miss it stores what `loader` returns, which is `undefined` for "not found".
    *
-   * In a cache bucket, one caller per region loads while the others wait.
+   * In a cache bucket, one caller per region loads while the others wait. Whatever goes wrong in the cache, the call
+   * returns a loader's result, and reports the problem to `onCacheProblem` or the console.
    */
   async getOrLoad(
     key: Key,

@@ -1,6 +1,6 @@
 // Run-time checks of options, so that a typo in untyped code cannot weaken a request.
 
-export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache', 'injectTrace'];
+export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache', 'injectTrace', 'onCacheProblem'];
 export const CALL = ['timeoutMs', 'signal'];
 export const READ = ['r', 'sloppy', 'explain'];
 export const LEVELS = ['w', 'durable', 'sloppy', 'explain'];

@@ -1,4 +1,5 @@
 import { Bucket } from './bucket.js';
+import { CacheState } from './cache-state.js';
 import { BUCKET, checked } from './checks.js';
 import { bytes, type Codec } from './codecs.js';
 import { Core, type Settings } from './core.js';
@@ -6,16 +7,20 @@ import { type ClientOptions, Nodes } from './failover.js';
 import { NearCache } from './near-cache.js';
 import type { NearCacheStats } from './near-table.js';
 import type { BucketOptions } from './options.js';
+import { Reporter } from './problems.js';
 
 /** A client of one cluster. Its connections belong to `fetch`, so it needs closing only with a near cache. */
 export class Client {
   readonly #nodes: Nodes;
   readonly #settings = new Map<string, Settings>();
+  readonly #caches = new Map<string, CacheState>();
+  readonly #reporter: Reporter;
   readonly #near: NearCache | undefined;
 
   /** Takes the nodes' URLs, as an array or separated by commas. It connects at the first request. */
   constructor(endpoints: string | readonly string[], options: ClientOptions = {}) {
     this.#nodes = new Nodes(endpoints, options);
+    this.#reporter = new Reporter(options.onCacheProblem);
     this.#near = options.nearCache === undefined ? undefined : new NearCache(this.#nodes, options.nearCache);
   }
 
@@ -39,6 +44,9 @@ export class Client {
     }
     if (codec && typeof codec.decode !== 'function') throw new TypeError('expected a codec: bytes, text or json()');
     const format = (codec ?? bytes) as Codec<T>;
-    return new Bucket(new Core(this.#nodes, this.#settings, this.#near, name, format, checked(options, BUCKET)));
+    const defaults = checked(options, BUCKET);
+    const cache = this.#caches.get(name) ?? new CacheState(this.#reporter);
+    this.#caches.set(name, cache);
+    return new Bucket(new Core(this.#nodes, this.#settings, this.#near, name, cache, format, defaults));
   }
 }

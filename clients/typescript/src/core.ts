@@ -1,5 +1,6 @@
 // The state behind a bucket handle, and its operations on single keys.
 
+import type { CacheState } from './cache-state.js';
 import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
 import {
@@ -12,13 +13,14 @@ import {
   type WireResult,
 } from './decode.js';
 import { type Document, encodeOperation, objectRequest, type Request } from './encode.js';
-import { type ErrorCode, NotAppliedError, unknownIfRepeat } from './errors.js';
+import { ConditionFailedError, type ErrorCode, NotAppliedError, unknownIfRepeat } from './errors.js';
 import type { Nodes } from './failover.js';
 import { isSingleReplica, type NearCache } from './near-cache.js';
-import type { BucketOptions, CallOptions, Level, Operation } from './options.js';
+import type { BucketOptions, CallOptions, Key, Level, Operation } from './options.js';
+import type { CacheProblemKind } from './problems.js';
 import type { ReadResult, WriteResult } from './results.js';
 import type { Floors } from './session.js';
-import { parseDuration } from './time.js';
+import { abortable, parseDuration } from './time.js';
 
 const SETTINGS_LIFETIME_MS = 10_000;
 /** The most floor tokens that a node accepts in one request. */
@@ -33,6 +35,9 @@ export interface Settings {
   needsContext: boolean;
   /** Set only in a linearizable bucket. */
   maxClockDriftMs: number | undefined;
+  isCache: boolean;
+  /** The longest time for which a cache records the absence of a key. */
+  negativeTtlMs: number;
   fetchedAt: number;
 }
 
@@ -44,25 +49,19 @@ export function decodeSettings({ body }: Reply): Settings {
     w: required('w', w) as Level,
     needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
+    isCache: role === 'cache',
+    negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
     fetchedAt: performance.now(),
   };
 }
 
-/** The concurrent calls of `getOrLoad` for one key. */
-export interface LoadCallers {
-  count: number;
-  /** The failure of a loader since they began. */
-  failure?: { error: unknown };
-}
-
 export class Core<T> {
-  readonly loadCallers = new Map<string, LoadCallers>();
-
   constructor(
     readonly nodes: Nodes,
     readonly settingsByBucket: Map<string, Settings>,
     readonly near: NearCache | undefined,
     readonly name: string,
+    readonly cache: CacheState,
     readonly codec: Codec<T>,
     readonly defaults: BucketOptions,
     readonly floors?: Floors,
@@ -71,13 +70,13 @@ export class Core<T> {
 
   /** Returns a core for the same bucket. */
   derive<U>(codec: Codec<U>, defaults: BucketOptions, floors?: Floors): Core<U> {
-    return new Core(this.nodes, this.settingsByBucket, this.near, this.name, codec, defaults, floors);
+    return new Core(this.nodes, this.settingsByBucket, this.near, this.name, this.cache, codec, defaults, floors);
   }
 
   /** Returns a core whose requests join no caller's trace. */
   inBackground(): Core<T> {
-    const { nodes, settingsByBucket, near, name, codec, defaults, floors } = this;
-    return new Core(nodes, settingsByBucket, near, name, codec, defaults, floors, true);
+    const { nodes, settingsByBucket, near, name, cache, codec, defaults, floors } = this;
+    return new Core(nodes, settingsByBucket, near, name, cache, codec, defaults, floors, true);
   }
 
   callOptions(options: CallOptions): CallOptions {
@@ -111,13 +110,28 @@ export class Core<T> {
     return `${this.name}/${keyB64}`;
   }
 
+  report(kind: CacheProblemKind, key: Key | undefined, cause: unknown): void {
+    this.cache.reporter.report({ kind, bucket: this.name, key, cause });
+  }
+
+  /** Removes keys from the near cache. */
+  forget(keysB64: string[]): void {
+    for (const keyB64 of keysB64) this.near?.table.remove(this.objectName(keyB64));
+  }
+
   /** Removes keys from the near cache after a write, which may take effect even if it fails or is aborted. */
   async invalidating<R>(keysB64: string[], write: () => Promise<R>): Promise<R> {
+    if (keysB64.length > 0) this.cache.loads.recordWrite();
     try {
       return await write();
     } finally {
-      for (const keyB64 of keysB64) this.near?.table.remove(this.objectName(keyB64));
+      this.forget(keysB64);
     }
+  }
+
+  /** Returns whether a near cache may answer a read, as far as the bucket's settings are known. */
+  readsNear({ r, explain }: Document): boolean {
+    return !explain && isSingleReplica(r ?? this.settingsByBucket.get(this.name)?.r);
   }
 
   /** Returns the near cache's tokens if a request uses them, as writes and reads of one replica do. */
@@ -201,8 +215,31 @@ export class Core<T> {
 
   async run<R>(step: Operation<T> & CallOptions, decode: (result: WireResult, keyB64: string) => R): Promise<R> {
     const { timeoutMs, signal, ...operation } = step;
-    const [document, options] = [this.encode(operation), { timeoutMs, signal }];
-    const read = await this.contextRead(operation, document, options);
+    const document = this.encode(operation);
+    const { restore } = this.cache;
+    const isPlainWrite = ['put', 'delete'].includes(document.op) && !document.if_match && !document.if_none_match;
+    if (!isPlainWrite) return this.sendWithContext(step, document, decode);
+    // In an outage, the write may fail before it is sent.
+    this.cache.loads.recordWrite();
+    if (!restore) return this.sendWithContext(step, document, decode);
+    // A store bucket would keep the value permanently. Older nodes ignore the header, so check the settings too.
+    const send = () => this.sendWithContext(step, { ...document, role: 'cache' }, decode);
+    try {
+      if ((await this.settings({ timeoutMs, signal })).isCache) return await send();
+    } catch (error) {
+      if (!(error instanceof ConditionFailedError)) throw error;
+    }
+    await abortable(restore(), this.callOptions({ signal }).signal);
+    return send();
+  }
+
+  private async sendWithContext<R>(
+    step: Operation<T> & CallOptions,
+    document: Document,
+    decode: (result: WireResult, keyB64: string) => R,
+  ): Promise<R> {
+    const options = { timeoutMs: step.timeoutMs, signal: step.signal };
+    const read = await this.contextRead(step, document, options);
     try {
       if (read) document.context = await this.send(read, (result) => required('context', result.context), options);
     } catch (error) {

@@ -49,6 +49,7 @@ export interface SingleResult extends WireResult {
   floor: string;
   cacheStatus?: string;
   lease?: string;
+  ageMs?: number;
 }
 
 /** Returns a field that the response must have. */
@@ -116,8 +117,9 @@ export function toResult({ headers, body }: Reply): SingleResult {
   const floor = required('Quorate-Floor', headers.get('quorate-floor'));
   const cacheStatus = headers.get('cache-status') ?? undefined;
   const lease = headers.get('quorate-lease') ?? undefined;
+  const ageMs = Number(headers.get('age')) * 1000 || 0;
   const explain = explainHeader(headers);
-  if (body) return { explain, ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease };
+  if (body) return { explain, ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease, ageMs };
   const etag = headers.get('etag')?.replaceAll('"', '');
   return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed'), explain };
 }

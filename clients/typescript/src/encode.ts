@@ -25,6 +25,7 @@ export interface Document extends Patch {
   if_none_match?: string;
   idempotency_key?: string;
   lease?: string;
+  role?: 'cache';
   /** Becomes a header of the request, also in a batch. */
   firstAttemptAt?: number;
   /** A parameter of the request, also in a batch. */
@@ -132,6 +133,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'if-match': if_match && (if_match === '*' ? '*' : `"${if_match}"`),
     'if-none-match': document.if_none_match,
     'quorate-lease': document.lease,
+    'quorate-role': document.role,
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);

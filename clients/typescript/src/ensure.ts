@@ -3,11 +3,15 @@
 // A PUT replaces all settings, so this reads them, merges the named ones, and writes on condition of the ETag. Two
 // writes at the same moment can both succeed before release 0.6.0, and the later wins. The settings are therefore read
 // again after a write.
+//
+// A client remembers the settings of its caches. If the cluster loses one, the name becomes a store bucket, which would
+// keep cached values permanently and could then not become a cache. The client therefore creates it again.
 
+import { notACacheError } from './cache-state.js';
 import { CALL, checked } from './checks.js';
 import { type Core, decodeSettings } from './core.js';
 import type { Reply } from './decode.js';
-import { RequestError, UnknownOutcomeError } from './errors.js';
+import { isOutage, NotAppliedError, RequestError, UnknownOutcomeError } from './errors.js';
 import { formatJson } from './json.js';
 import type { BucketSettings, CallOptions } from './options.js';
 import { backoff, checkDuration, formatDuration, parseDuration, sleep } from './time.js';
@@ -80,6 +84,43 @@ function ownSettings(view: View): WireSettings {
 }
 
 export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
+  try {
+    await writeUntilSet(core, settings, options);
+  } catch (error) {
+    // An outage does not show that the settings are invalid.
+    if (isOutage(error)) remember(core, settings);
+    throw error;
+  }
+  remember(core, settings);
+}
+
+function remember<T>(core: Core<T>, settings: BucketSettings): void {
+  const { cache } = core;
+  const isNamed = ([option, value]: [string, unknown]) =>
+    value !== undefined && (value !== null || NO_GUARD_RAILS.has(wireName(option)));
+  const regions = settings.regions && { regions: { ...cache.ensured.regions, ...settings.regions } };
+  cache.ensured = { ...cache.ensured, ...Object.fromEntries(Object.entries(settings).filter(isNamed)), ...regions };
+  // Concurrent callers share a restore, so it has neither the signal nor the trace of one.
+  const background = core.derive(core.codec, { timeoutMs: core.defaults.timeoutMs }).inBackground();
+  let running: Promise<void> | undefined;
+  const restoreOnce = () => (running ??= restore(background).finally(() => (running = undefined)));
+  cache.restore = cache.ensured.role === 'cache' ? restoreOnce : undefined;
+}
+
+/** Creates a cache again if it is gone. An existing one stays as it is, because an operator may have changed it. */
+async function restore<T>(core: Core<T>): Promise<void> {
+  if ((await core.settings({}, { refresh: true })).isCache) return;
+  core.report('settings_lost', undefined, notACacheError(core.name));
+  try {
+    await writeUntilSet(core, core.cache.ensured, {});
+  } catch (error) {
+    core.report('settings_lost', undefined, error);
+    // The write that waits for this has not been sent.
+    throw error instanceof RequestError ? new NotAppliedError({ ...error, mayApply: false }) : error;
+  }
+}
+
+async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
   const given = Object.entries(settings).filter(([, value]) => value !== undefined && value !== null);
   const named: WireSettings = Object.fromEntries(given.map(encode));
   const nulls = Object.entries(settings).flatMap(([option, value]) => (value === null ? [wireName(option)] : []));

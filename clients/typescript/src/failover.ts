@@ -15,6 +15,7 @@ import { decodeFailure, type Reply } from './decode.js';
 import { type Request, toByteString } from './encode.js';
 import { type Failure, isTransient, toError } from './errors.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
+import type { CacheProblem } from './problems.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
 import { traceHeaders } from './trace.js';
@@ -40,6 +41,8 @@ export interface ClientOptions {
    * `(carrier) => propagation.inject(context.active(), carrier)`.
    */
   injectTrace?: (carrier: Record<string, string>) => void;
+  /** Gets each failure that `getOrLoad` works around, instead of `console.warn`. */
+  onCacheProblem?: (problem: CacheProblem) => unknown;
 }
 
 type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };

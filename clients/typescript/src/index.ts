@@ -21,5 +21,6 @@ export type { ClientOptions } from './failover.js';
 export type { Lock } from './lock.js';
 export type { NearCacheStats } from './near-table.js';
 export type * from './options.js';
+export type { CacheProblem, CacheProblemKind } from './problems.js';
 export { type ChangePage, Entry, ReadResult, type Sibling, WriteResult } from './results.js';
 export type { Transaction } from './transaction.js';

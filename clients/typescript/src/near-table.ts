@@ -20,6 +20,8 @@ export interface Epoch {
 export class Cached {
   /** The time until which it is served despite a reset, because fetching it again has failed. */
   retryAt = 0;
+  /** The time until which a key without a value is known to be missing from its source too. */
+  absentUntil = 0;
   /** Whether it was read since eviction last passed it. */
   isUsed = false;
 

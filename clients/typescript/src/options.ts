@@ -43,7 +43,7 @@ export interface BucketOptions extends ReadOptions, WriteLevels, Expiry {}
 export interface UpdateOptions extends BucketOptions, Description {}
 
 export interface LoadOptions extends BucketOptions {
-  /** The longest wait for other callers' loaders. The default is 60,000. */
+  /** The longest wait for another caller's lease, before loading without the cache. The default is 60,000. */
   maxWaitMs?: number;
 }
 

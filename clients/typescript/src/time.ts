@@ -45,3 +45,12 @@ export class Latch {
 
 /** Waits, or rejects with the signal's reason. */
 export const sleep = (ms: number, signal?: AbortSignal): Promise<void> => new Latch().wait(ms, signal);
+
+/** Waits for a task, or rejects with the signal's reason and lets the task go on. */
+export async function abortable<R>(task: Promise<R>, signal?: AbortSignal): Promise<R> {
+  const done = new Latch();
+  const end = () => done.open();
+  task.then(end, end);
+  while (!done.isOpen) await done.wait(60_000, signal);
+  return task;
+}

@@ -9,6 +9,7 @@ import './explain.test.js';
 import './trace.test.js';
 import './guard-rails.test.js';
 import './load.test.js';
+import './load-fallback.test.js';
 import './security.test.js';
 import './examples.test.js';
 import './near-cache.test.js';

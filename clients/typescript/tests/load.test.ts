@@ -46,7 +46,11 @@ test('another process loads for all however long it takes, and a waiter takes ov
   };
   const dead = async (key: string) => {
     const holder = await startHolder(key);
-    await assert.rejects(cached.getOrLoad(key, never, { maxWaitMs: 1, timeoutMs: 3000 }), /still loading/);
+    const kinds: string[] = [];
+    const impatient = new Client(cluster.endpoints, { onCacheProblem: ({ kind }) => kinds.push(kind) });
+    const options = { maxWaitMs: 1, timeoutMs: 3000 };
+    assert.equal(await impatient.bucket('cached', json()).getOrLoad(key, () => 9, options), 9);
+    assert.deepEqual(kinds, ['slow_load']);
     holder.kill('SIGKILL');
     assert.equal(await cached.getOrLoad(key, () => 8), 8);
     assert.equal((await cached.get(key)).value, 8);
@@ -65,14 +69,23 @@ test('a failed or aborted load releases the lease', async () => {
   const controller = new AbortController();
   const cases: [() => unknown, RegExp][] = [
     [fail, /source is down/],
-    [() => NaN, /cannot represent/],
-    [() => 'x'.repeat(1 << 20), /value_too_large/],
     [() => new Promise(() => controller.abort()), /AbortError/],
   ];
   for (const [loader, cause] of cases) {
     const { bucket, count } = watched();
     const key = randomUUID();
     await assert.rejects(bucket.getOrLoad(key, loader, { signal: controller.signal }), cause);
+    await until(() => count('release'));
+    assert.equal(await bucket.getOrLoad(key, () => 1), 1);
+  }
+});
+
+test('a value that cannot be cached releases the lease', async (t) => {
+  t.mock.method(console, 'warn', () => {});
+  for (const value of [NaN, 'x'.repeat(1 << 20)]) {
+    const { bucket, count } = watched();
+    const key = randomUUID();
+    await bucket.getOrLoad(key, () => value);
     await until(() => count('release'));
     assert.equal(await bucket.getOrLoad(key, () => 1), 1);
   }
@@ -124,10 +137,11 @@ test('a delete during a load wins', async () => {
   }
 });
 
-test('the loader answers in an outage, but not after a rejection', async () => {
+test('the loader answers in an outage and after a rejection', async (t) => {
+  t.mock.method(console, 'warn', () => {});
   const cutOff = new Client(cluster.unusedEndpoint, { maxAttempts: 1 }).bucket('cached', json());
   assert.equal(await cutOff.getOrLoad('k', () => 1), 1);
-  await assert.rejects(cached.getOrLoad('k', never, { r: 'most' as never }), /bad_parameter/);
+  assert.equal(await cached.getOrLoad('k', () => 2, { r: 'most' as never }), 2);
   await assert.rejects(cached.getOrLoad('k', Promise.resolve(1) as never), /loader must be a function/);
 });
 
