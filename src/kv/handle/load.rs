@@ -1,4 +1,6 @@
 //! One call of `get_or_load`. It fails only if a loader does, and reports every other failure.
+//!
+//! No item is held across an await, so that the future is `Send` whatever the item's type.
 
 use bytes::Bytes;
 
@@ -32,10 +34,14 @@ pub(super) async fn get_or_load<C: Codec>(
     loader: impl Future<Output = Loaded<C::Item>>,
 ) -> Loaded<C::Item> {
     let call = Call { handle, key, env: handle.env(), caller: handle.cache_state.loads.enter(key) };
-    match call.look_up().await {
-        Next::Return(item) => Ok(item),
-        Next::Fill(id, miss) => call.load_and_fill(id, miss, loader).await,
-        Next::Bypass(recency) => call.load_without_cache(recency, loader).await,
+    let lease = match call.look_up().await {
+        Next::Return(item) => return Ok(item),
+        Next::Fill(id, miss) => Ok((id, miss)),
+        Next::Bypass(recency) => Err(recency),
+    };
+    match lease {
+        Ok((id, miss)) => call.load_and_fill(id, miss, loader).await,
+        Err(recency) => call.load_without_cache(recency, loader).await,
     }
 }
 
@@ -166,25 +172,26 @@ impl<'a, C: Codec> Call<'a, C> {
             return shared.or_else(or_stale);
         }
         let began = self.env.clock.now();
-        let (item, encoded) = match miss.keep_lease_during(Self::run(self.caller.begin_load(), loader)).await {
-            Ok(loaded) => loaded,
+        let decode = |value: Option<Value>| value.map(|value| C::decode(value.bytes)).transpose();
+        let value = match miss.keep_lease_during(Self::run(self.caller.begin_load(), loader)).await {
+            Ok((item, encoded)) => match encoded.and_then(|value| decode(value.clone()).map(|_| value)) {
+                Ok(value) => value,
+                Err(error) => {
+                    self.handle.report(NotStored, Some(self.key), error);
+                    return Ok(item);
+                }
+            },
             Err(error) => return or_stale(error),
         };
         if miss.has_lease() && self.env.clock.now().since(began) > MAX_LOAD_TIME {
             let detail = format!("the load outlasted its lease of {MAX_LOAD_TIME:?}, so its value may not be cached");
             self.handle.report(SlowLoad, Some(self.key), Error::refused(ErrorCode::WriteTimeout, detail));
         }
-        let stored = match encoded {
-            Ok(value) => self.fill(id, miss, value).await,
-            Err(error) => Err(error),
-        };
-        match stored {
-            Ok(newer) => Ok(newer.and_then(|newer| C::decode(newer.bytes).ok()).or(item)),
-            Err(error) => {
-                self.handle.report(NotStored, Some(self.key), error);
-                Ok(item)
-            }
-        }
+        let newer = self.fill(id, miss, value.clone()).await.unwrap_or_else(|error| {
+            self.handle.report(NotStored, Some(self.key), error);
+            None
+        });
+        decode(newer).ok().flatten().map_or_else(|| decode(value), |newer| Ok(Some(newer)))
     }
 
     async fn fill(&self, id: ObjectId, miss: Box<Miss<'_>>, value: Option<Value>) -> Loaded<Value> {

@@ -340,3 +340,11 @@ async fn key_of_a_new_cache_is_not_loaded_again_when_the_layout_completes() {
     assert_eq!(read(&nodes[0], &id("c", "k")).await.0, CacheOutcome::Hit);
     stop(nodes).await;
 }
+
+/// Compiles only while generic callers need no `Send` bound on the item, as in the releases.
+#[expect(dead_code, reason = "only its type matters")]
+fn load_is_send_for_any_item<T: serde::Serialize + serde::de::DeserializeOwned>(
+    handle: &quorate::BucketHandle<quorate::kv::Json<T>>,
+) -> impl Future + Send {
+    handle.get_or_load("k", async { Ok::<Option<T>, std::io::Error>(None) })
+}
