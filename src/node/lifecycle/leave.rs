@@ -111,7 +111,9 @@ impl<'a> Departure<'a> {
                 Progress::Pointless(not_in_cluster_error())
             };
         };
-        if !snapshot.is_member() {
+        // A peer can report the removal before this node has fetched the layout.
+        let has_handed_over = snapshot.newest().leaving().any(|member| member.store == snapshot.me);
+        if !snapshot.is_member() || has_handed_over && matches!(join_state, JoinState::Refused(_)) {
             self.is_final = self.staying(&snapshot).is_empty() || self.is_removal_known(&snapshot).await;
             return if self.is_final { Progress::Left } else { Progress::Waiting };
         }
@@ -179,7 +181,7 @@ impl<'a> Departure<'a> {
     /// need its vote.
     async fn is_removal_known(&self, snapshot: &LayoutSnapshot) -> bool {
         let peers = &self.node.peers;
-        let since = snapshot.newest().version();
+        let since = snapshot.newest().version() + u64::from(snapshot.is_member());
         let up = peers.up();
         let query = |member: &Member| peers.call(member.store, RequestBody::Layouts(Layouts { since }), 0, RPC_TIMEOUT);
         let members = snapshot.newest().members().iter();
