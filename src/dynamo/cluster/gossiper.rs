@@ -48,6 +48,8 @@ const MIN_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before retrying rollback handling while the storage threads are overloaded.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Time for which a fleet gossips about a former member. Each deploy leaves one for every instance.
+const FLEET_FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// A node's gossiped metadata and its version.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -180,7 +182,10 @@ impl Gossiper {
     pub fn begin(&self) {
         let (this, identity) = (self.clone(), self.inner.replica.identity());
         let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
-        let view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
+        let mut view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
+        if self.inner.manager.newest().is_some_and(|layout| layout.fleet().is_some()) {
+            view.set_forget_after(FLEET_FORGET_AFTER);
+        }
         *self.inner.view.lock() = Some(view);
         let mut layouts = self.inner.manager.changes();
         self.inner.env.tasks.spawn(async move {

@@ -76,6 +76,8 @@ pub struct GossipView {
     removed: BTreeSet<NodeId>,
     /// The members of the live layouts, once known.
     members: Option<BTreeSet<NodeId>>,
+    /// Inactivity after which a non-member expires.
+    forget_after: Duration,
     /// Wrapping sum of all state fingerprints.
     states_hash: u128,
     removed_hash: u128,
@@ -87,9 +89,15 @@ impl GossipView {
     pub fn new(me: NodeId, run: ProcessRun, now: Mono) -> Self {
         let state = GossipState::new(run);
         let (states, removed) = (BTreeMap::new(), BTreeSet::new());
-        let mut view = Self { me, states, removed, members: None, states_hash: 0, removed_hash: 0 };
+        let mut view =
+            Self { me, states, removed, members: None, forget_after: FORGET_AFTER, states_hash: 0, removed_hash: 0 };
         view.put(me, state, now, Duration::ZERO);
         view
+    }
+
+    /// Makes non-members expire after this much inactivity, instead of [`FORGET_AFTER`]. All members must do the same.
+    pub(crate) const fn set_forget_after(&mut self, inactivity: Duration) {
+        self.forget_after = inactivity;
     }
 
     /// Returns the local node's id.
@@ -338,7 +346,7 @@ impl GossipView {
 
     /// Returns whether an entry of this age has expired. Nothing expires until the members are known.
     fn is_expired(&self, node: NodeId, age: Duration) -> bool {
-        age >= FORGET_AFTER && self.members.is_some() && !self.is_member(node)
+        age >= self.forget_after && self.members.is_some() && !self.is_member(node)
     }
 
     /// Clones the view with another node as the local one.
