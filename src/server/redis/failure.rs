@@ -5,7 +5,7 @@ use super::decoder::ProtocolError;
 use super::health::Unhealthy;
 use super::held_replies::MAX_REPLY_BYTES;
 use crate::datatypes::redis::CommandError;
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::types::{Bucket, InvalidKey};
 
@@ -145,6 +145,8 @@ impl Failure {
     pub(super) fn of_read(error: Error) -> Self {
         use ErrorCode::*;
         match error.code {
+            // Repeating the command cannot help until an operator acts.
+            _ if error.reason() == Some(ErrorReason::DataLost) => Self::Declined(error.detail),
             QuorumUnavailable | Overloaded | HintsFull | ClockDrift | ReadOnly | NotServing | WriteTimeout
             | ReadTimeout | SessionUnmet | ReplicasFailed | LayoutConflict | Undecided => Self::TryAgain(error.detail),
             _ if error.is_origin_failure() => Self::Declined(error.detail),
