@@ -56,6 +56,7 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     };
     info!(signal = stopped_by, "stopping: rejecting new requests and finishing those in flight");
     process.manager.stopping("finishing in-flight requests");
+    let advice = running.unclean_stop_advice();
     tokio::select! {
         biased;
         ended = running.stop() => {
@@ -64,8 +65,7 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
             Ok(())
         }
         name = process.signals.next() => {
-            let next = "no acknowledged write is lost; the node resyncs with the other replicas on its next start";
-            Err(Failure::new(Exit::Failed, format!("received a second {name}: stopped immediately"), next))
+            Err(Failure::new(Exit::Failed, format!("received a second {name}: stopped immediately"), advice))
         }
     }
 }
@@ -92,7 +92,8 @@ impl Process {
             admin = settings.admin_listen,
             peers = settings.peer_listen,
             redis = settings.options().redis.listen,
-            data_dir = %settings.data_dir.display(),
+            data_dir =
+                (!settings.options().fleet.ephemeral).then(|| tracing::field::display(settings.data_dir.display())),
             "listening"
         );
         let mut startup = std::pin::pin!(report_until_ready(&node, &self.manager, &settings.client_listen));

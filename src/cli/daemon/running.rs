@@ -53,13 +53,16 @@ impl RunningNode {
     /// Drains in-flight requests, flushes storage and writes the clean-shutdown marker.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
         self.node.shutdown_within(self.settings.shutdown_timeout).await.map_err(|error| {
-            let next = if self.settings.options().fleet.ephemeral {
-                "run `quorate status` on another member; it reports data_lost if acknowledged writes may be lost"
-            } else {
-                "no acknowledged write is lost; the node resyncs with the other replicas on its next start"
-            };
-            Failure::new(Exit::Failed, format!("unclean shutdown: {error}"), next)
+            Failure::new(Exit::Failed, format!("unclean shutdown: {error}"), self.unclean_stop_advice())
         })
+    }
+
+    pub(crate) fn unclean_stop_advice(&self) -> &'static str {
+        if self.settings.options().fleet.ephemeral {
+            "run `quorate status` on another member; it reports data_lost if acknowledged writes may be lost"
+        } else {
+            "no acknowledged write is lost; the node resyncs with the other replicas on its next start"
+        }
     }
 
     /// Stops the node without a clean shutdown; see [`Node::crash`].

@@ -33,7 +33,7 @@ pub(super) async fn check(
     weight: u32,
 ) -> Option<String> {
     let free = peers.send_to_address(&joiner.peer_address, &QueryFreeSpace {}, TIMEOUT).await.ok()?.bytes?;
-    let advice = "free some space, or lower node.disk_reserve";
+    let advice = "free some space or lower node.disk_reserve; without a disk, raise node.memory";
     if free == 0 {
         return Some(format!("its disk is full or has failed; {advice}"));
     }

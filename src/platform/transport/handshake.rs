@@ -117,8 +117,8 @@ pub enum HandshakeError {
     },
     /// The nodes have incompatible `[cluster]` settings.
     #[error(
-        "[cluster] settings differ: fingerprint {mine:016x} on this node, {theirs:016x} on {name:?}; they must \
-         be equal on all nodes"
+        "[cluster] settings differ: fingerprint {mine:016x} on this node, {theirs:016x} on {name:?}; partitions, \
+         replicas_max, max_clock_drift, idempotency.window, ephemeral and a fleet's name must be equal on all nodes"
     )]
     OtherSettings {
         /// This node's settings fingerprint.
