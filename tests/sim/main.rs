@@ -26,6 +26,8 @@ mod down_members;
 mod exclusion;
 mod expiry;
 mod failure_detector;
+#[cfg(feature = "unstable")]
+mod fleet;
 mod forced_layout;
 mod gc;
 mod gc_faults;
