@@ -1,221 +1,224 @@
-//! An axum service that embeds Quorate in place of a cache and a database, in two regions of three nodes.
+//! An axum service that embeds Quorate in place of a cache and a database. Each instance is one member of a fleet, so
+//! instances can be deployed, scaled and killed without an operator. To run three on one machine:
 //!
-//! `cargo run --release --example regional_tier` shows a miss, a hit, a cut between the regions and the recovery. Add
-//! `-- --serve` to keep the services running afterwards. Here all six nodes share one process and keep their data in
-//! memory; in production each service instance runs one node with a `data_dir`.
+//! ```text
+//! export TIER_SEEDS=127.0.0.1:7501,127.0.0.1:7502,127.0.0.1:7503
+//! for i in 1 2 3; do
+//!   TIER_HTTP=127.0.0.1:800$i TIER_PEER=127.0.0.1:750$i cargo run --release --example regional_tier &
+//! done
+//! curl -d Ada http://127.0.0.1:8001/towns/Oslo/visitors
+//! curl -i http://127.0.0.1:8002/towns/Oslo
+//! ```
+//!
+//! | Variable | Meaning | Default |
+//! |---|---|---|
+//! | `TIER_HTTP` | Listen address of the service | `127.0.0.1:8000` |
+//! | `TIER_PEER` | Address at which the other instances reach this one | `127.0.0.1:7500` |
+//! | `TIER_SEEDS` | DNS names or addresses of the instances, separated by commas | None: a fleet of one |
+//! | `TIER_REGION` | This instance's region | `default` |
+//! | `TIER_SECRET` | The cluster secret, required unless `TIER_PEER` is a loopback address | None |
+//! | `TIER_REMOVE_AFTER` | Seconds after which a crashed instance is removed | 20 |
+//!
+//! `packaging/kubernetes-fleet` has a Deployment for it, and `docs/guides/fleets.md` explains both.
 
 #![allow(clippy::disallowed_methods, reason = "an application uses tokio's timers and tasks directly")]
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::env;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use quorate::diagnostics::{RegionCut, metrics_text};
-use quorate::{BucketHandle, HandleError, Json, Level, Node};
-use serde::{Deserialize, Serialize};
+use quorate::diagnostics::metrics_text;
+use quorate::options::NodeOptions;
+use quorate::{BucketHandle, HandleError, Json, Node};
 use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
-type AnyResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+type AnyResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Towns from GeoNames (CC BY 4.0).
-const TOWNS: &str = include_str!("../data/cities.tsv");
-const REYKJAVIK: &str = "IS/3413829";
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit of each request to the fleet.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a stopping instance waits for its HTTP requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-// -- The service -----------------------------------------------------------------------------------------------------
+// -- The process -----------------------------------------------------------------------------------------------------
 
-#[derive(Default, Serialize, Deserialize)]
-struct Town {
-    name: String,
-    population: u64,
-    visitors: std::collections::BTreeSet<String>,
+#[tokio::main]
+pub(crate) async fn main() -> AnyResult {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let stop_signal = stop_signal()?;
+    let listener = TcpListener::bind(env::var("TIER_HTTP").unwrap_or_else(|_| "127.0.0.1:8000".into())).await?;
+    let service = Service { node: start_node().await?, buckets: Arc::default() };
+
+    // The probes are answered while the node joins.
+    let (stop_serving, stopped) = oneshot::channel::<()>();
+    let server = axum::serve(listener, routes(service.clone())).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+    let set_up = tokio::spawn(service.clone().set_up());
+    stop_signal.await;
+
+    // Requests need the node, so they end first. Shutdown then hands this member's data to the others.
+    set_up.abort();
+    drop(stop_serving);
+    if timeout(DRAIN_TIMEOUT, server).await.is_err() {
+        eprintln!("stopping with HTTP requests in flight");
+    }
+    Ok(service.node.shutdown().await?)
 }
 
-impl Town {
-    /// Merges concurrent versions, keeping the visitors of both.
-    fn merge(mut self, other: Self) -> Self {
-        self.visitors.extend(other.visitors);
-        self
+/// Starts this instance's member, which finds the others in the background.
+async fn start_node() -> AnyResult<Node> {
+    let mut options = NodeOptions::default();
+    if let Ok(seconds) = env::var("TIER_REMOVE_AFTER") {
+        let seconds = seconds.parse().map_err(|_| "TIER_REMOVE_AFTER must be a number of seconds")?;
+        options.fleet.remove_after = Duration::from_secs(seconds);
+    }
+    let mut builder = Node::builder()
+        .options(options)
+        .ephemeral(true)
+        .memory(256 << 20)
+        .region(env::var("TIER_REGION").unwrap_or_else(|_| "default".into()))
+        .peer_listen(env::var("TIER_PEER").unwrap_or_else(|_| "127.0.0.1:7500".into()))
+        .seeds(env::var("TIER_SEEDS").unwrap_or_default().split_terminator(','));
+    if let Ok(secret) = env::var("TIER_SECRET") {
+        builder = builder.secret(secret);
+    }
+    Ok(builder.start().await?)
+}
+
+/// Returns a future that completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+// -- The data --------------------------------------------------------------------------------------------------------
+
+type Names = BTreeSet<String>;
+
+struct Buckets {
+    /// The visitors of each town, stored in every region.
+    visitors: BucketHandle<Json<Names>>,
+    /// Rendered pages, cached in each region.
+    pages: BucketHandle<Json<String>>,
+}
+
+impl Buckets {
+    /// Waits for the node, and creates the buckets unless another instance has.
+    async fn open(node: &Node) -> AnyResult<Self> {
+        node.wait_until_ready().await?;
+        let visitors = node.open_bucket("visitors")?.timeout(REQUEST_TIMEOUT).json();
+        visitors.ensure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
+        let pages = node.open_bucket("pages")?.timeout(REQUEST_TIMEOUT).json();
+        // The TTL bounds staleness when an invalidation cannot reach another region.
+        pages.ensure(json!({"role": "cache", "ttl": "5s"})).await?;
+        Ok(Self { visitors, pages })
     }
 
-    fn render(self) -> String {
-        format!("{}, population {}, visited by {:?}", self.name, self.population, self.visitors)
+    /// Reads a town's visitors. Concurrent writes leave siblings, whose union loses no name.
+    async fn visitors_of(&self, town: &str) -> Result<Names, HandleError> {
+        Ok(self.visitors.siblings(town).await?.into_iter().flatten().collect())
     }
 }
 
 #[derive(Clone)]
 struct Service {
-    /// The records, replicated to both regions.
-    towns: BucketHandle<Json<Town>>,
-    /// Rendered pages, cached in each region.
-    pages: BucketHandle<Json<String>>,
+    node: Node,
+    /// Empty until the buckets have their settings.
+    buckets: Arc<OnceLock<Buckets>>,
 }
 
 impl Service {
-    fn new(node: &Node) -> Result<Self, HandleError> {
-        let open = |name| node.open_bucket(name).map(|bucket| bucket.timeout(TIMEOUT));
-        Ok(Self { towns: open("towns")?.json(), pages: open("pages")?.json() })
+    /// Opens the buckets, and retries while the fleet cannot create them.
+    async fn set_up(self) {
+        while self.buckets.get().is_none() {
+            match Buckets::open(&self.node).await {
+                Ok(buckets) => _ = self.buckets.set(buckets),
+                Err(error) => {
+                    eprintln!("cannot open the buckets yet: {error}");
+                    sleep(Duration::from_secs(1)).await;
+                }
+            }
+        }
     }
 
-    async fn town(&self, key: &str) -> Result<Option<Town>, HandleError> {
-        Ok(self.towns.siblings(key).await?.into_iter().reduce(Town::merge))
-    }
-
-    /// Serves HTTP in the background and returns the base URL.
-    async fn spawn(self, node: Node) -> AnyResult<String> {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        let url = format!("http://{}/towns", listener.local_addr()?);
-        let routes = Router::new()
-            .route("/towns/{*key}", get(show_town).post(add_visitor))
-            .route("/metrics", get(move || std::future::ready(metrics_text(&node))))
-            .with_state(self);
-        tokio::spawn(axum::serve(listener, routes).into_future());
-        Ok(url)
+    fn buckets(&self) -> Result<&Buckets, Rejection> {
+        self.buckets.get().ok_or_else(not_ready)
     }
 }
+
+// -- The routes ------------------------------------------------------------------------------------------------------
 
 type Rejection = (StatusCode, String);
 
-async fn show_town(State(service): State<Service>, Path(key): Path<String>) -> Result<impl IntoResponse, Rejection> {
+fn routes(service: Service) -> Router {
+    Router::new()
+        .route("/towns/{town}", get(show_town))
+        .route("/towns/{town}/visitors", get(list_visitors).post(add_visitor))
+        .route("/livez", get(async || "ok\n"))
+        .route("/readyz", get(check_readiness))
+        .route("/metrics", get(async |State(service): State<Service>| metrics_text(&service.node)))
+        .with_state(service)
+}
+
+/// Serves a page from the cache. On a miss, one instance in the region renders it.
+async fn show_town(State(service): State<Service>, Path(town): Path<String>) -> Result<impl IntoResponse, Rejection> {
+    let buckets = service.buckets()?;
     let mut cache = "hit";
     let render = async {
         cache = "miss";
-        service.town(&key).await.map(|town| town.map(Town::render))
+        let names = buckets.visitors_of(&town).await?;
+        Ok::<_, HandleError>((!names.is_empty()).then(|| format!("{town} was visited by {names:?}\n")))
     };
-    let page = service.pages.get_or_load(&key, render).await.map_err(reject)?.ok_or_else(not_found)?;
+    let page = buckets.pages.get_or_load(&town, render).await.map_err(reject)?;
+    let page = page.ok_or((StatusCode::NOT_FOUND, format!("{town} has had no visitors\n")))?;
     Ok(([("x-cache", cache)], page))
 }
 
-async fn add_visitor(State(service): State<Service>, Path(key): Path<String>, name: String) -> Result<(), Rejection> {
-    let mut town = service.town(&key).await.map_err(reject)?.ok_or_else(not_found)?;
-    town.visitors.insert(name);
-    service.towns.update(&key, |siblings| siblings.into_iter().fold(town, Town::merge)).await.map_err(reject)?;
-    service.pages.delete(&key).await.map_err(reject)
+/// Lists a town's visitors from the store, one on each line.
+async fn list_visitors(State(service): State<Service>, Path(town): Path<String>) -> Result<String, Rejection> {
+    let names = service.buckets()?.visitors_of(&town).await.map_err(reject)?;
+    Ok(names.into_iter().map(|name| name + "\n").collect())
 }
 
-fn not_found() -> Rejection {
-    (StatusCode::NOT_FOUND, "no such town".into())
+/// Stores a visitor, and drops the town's page from the caches of all regions. It is safe to repeat.
+async fn add_visitor(State(service): State<Service>, Path(town): Path<String>, name: String) -> Result<(), Rejection> {
+    let buckets = service.buckets()?;
+    let add = |siblings: Vec<Names>| siblings.into_iter().flatten().chain([name]).collect();
+    buckets.visitors.update(&town, add).await.map_err(reject)?;
+    buckets.pages.delete(&town).await.map_err(reject)
+}
+
+/// Checks the node each time, because a member that was removed is not ready until it has rejoined.
+async fn check_readiness(State(service): State<Service>) -> Result<&'static str, Rejection> {
+    service.buckets()?;
+    match timeout(Duration::from_millis(100), service.node.wait_until_ready()).await {
+        Ok(Ok(())) => Ok("ok\n"),
+        _ => Err(not_ready()),
+    }
+}
+
+fn not_ready() -> Rejection {
+    (StatusCode::SERVICE_UNAVAILABLE, "this instance is joining the fleet\n".into())
 }
 
 fn reject(error: HandleError) -> Rejection {
     match error {
-        HandleError::InvalidKey(_) => (StatusCode::BAD_REQUEST, error.to_string()),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        HandleError::InvalidKey(_) => (StatusCode::BAD_REQUEST, format!("{error}\n")),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }
-}
-
-// -- The cluster -----------------------------------------------------------------------------------------------------
-
-/// Starts three nodes in `eu`, then three in `us`.
-async fn start_nodes(addresses: &[String]) -> AnyResult<Vec<Node>> {
-    let mut nodes = Vec::new();
-    for (index, address) in addresses.iter().enumerate() {
-        let region = if index < 3 { "eu" } else { "us" };
-        let builder = Node::builder().name(format!("{region}-{}", index % 3 + 1)).region(region);
-        nodes.push(builder.peer_listen(address).seeds(addresses).link_faults().start().await?);
-    }
-    for node in &nodes {
-        node.wait_until_ready().await?;
-    }
-    Ok(nodes)
-}
-
-/// Sets up the buckets and stores the towns of Iceland.
-async fn set_up(service: &Service) -> AnyResult {
-    service.towns.ensure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
-    // The TTL bounds staleness when an invalidation cannot reach the other region.
-    service.pages.ensure(json!({"role": "cache", "ttl": "5s"})).await?;
-    for line in TOWNS.lines().filter(|line| line.starts_with("IS/")) {
-        let fields: Vec<&str> = line.split('\t').collect();
-        let town = Town { name: fields[1].into(), population: fields[6].parse()?, ..Town::default() };
-        service.towns.level(Level::All).put(fields[0], &town).await?;
-    }
-    Ok(())
-}
-
-// -- The walkthrough -------------------------------------------------------------------------------------------------
-
-/// A user of one region's service.
-struct User {
-    name: &'static str,
-    region: &'static str,
-    url: String,
-    http: reqwest::Client,
-}
-
-impl User {
-    async fn new(name: &'static str, region: &'static str, node: &Node) -> AnyResult<Self> {
-        let url = format!("{}/{REYKJAVIK}", Service::new(node)?.spawn(node.clone()).await?);
-        Ok(Self { name, region, url, http: reqwest::Client::builder().no_proxy().build()? })
-    }
-
-    async fn view(&self) -> AnyResult<String> {
-        let response = self.http.get(&self.url).send().await?.error_for_status()?;
-        let cache = response.headers()["x-cache"].to_str()?.to_owned();
-        Ok(format!("  {} {cache:4} {}", self.region, response.text().await?))
-    }
-
-    async fn visit(&self) -> AnyResult {
-        self.http.post(&self.url).body(self.name).send().await?.error_for_status()?;
-        Ok(())
-    }
-
-    async fn view_when_visited_by(&self, other: &Self) -> AnyResult<String> {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while Instant::now() < deadline {
-            let page = self.view().await?;
-            if page.contains(other.name) {
-                return Ok(page);
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        Err(format!("the write from {} did not reach {}", other.region, self.region).into())
-    }
-}
-
-/// Runs the walkthrough on six peer addresses, passing each line of output to `print`.
-pub(crate) async fn run(addresses: &[String], keep_serving: bool, mut print: impl FnMut(&str)) -> AnyResult {
-    let nodes = start_nodes(addresses).await?;
-    set_up(&Service::new(&nodes[0])?).await?;
-    let (ada, bob) = (User::new("Ada", "eu", &nodes[0]).await?, User::new("Bob", "us", &nodes[3]).await?);
-
-    print("Each region renders a page once, then serves it from its cache:");
-    for user in [&ada, &ada, &bob, &bob] {
-        print(&user.view().await?);
-    }
-
-    print("With the regions cut off from each other, both still accept writes:");
-    let cut = RegionCut::new(&nodes, "us")?;
-    for user in [&ada, &bob] {
-        user.visit().await?;
-        print(&user.view().await?);
-    }
-
-    print("After the link returns, both regions have both writes:");
-    cut.heal();
-    print(&ada.view_when_visited_by(&bob).await?);
-    print(&bob.view_when_visited_by(&ada).await?);
-
-    if keep_serving {
-        print(&format!("Serving until Ctrl-C. Try:\n  curl -d Eve {}\n  curl -i {}", ada.url, bob.url));
-        std::future::pending::<()>().await;
-    }
-    for node in nodes {
-        node.shutdown().await?;
-    }
-    Ok(())
-}
-
-fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
-    let sockets: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect();
-    sockets.into_iter().map(|socket| Ok(socket?.local_addr()?.to_string())).collect()
-}
-
-#[tokio::main]
-async fn main() -> AnyResult {
-    let keep_serving = std::env::args().any(|argument| argument == "--serve");
-    run(&free_addresses(6)?, keep_serving, |line| println!("{line}")).await
 }
