@@ -194,9 +194,12 @@ fn compose_mounts_exist_and_monitoring_is_optional() {
 
 // -- Kubernetes --------------------------------------------------------------------------------------------------------
 
-/// Returns every object of the kustomize base, keyed by `Kind/name`.
+/// Returns every object of the servers' kustomize base, keyed by `Kind/name`.
 fn objects() -> BTreeMap<String, Value> {
-    let base = "packaging/kubernetes";
+    objects_in("packaging/kubernetes")
+}
+
+fn objects_in(base: &str) -> BTreeMap<String, Value> {
     let kustomization = yaml::document(&read(&format!("{base}/kustomization.yaml")));
     let listed: Vec<&str> =
         kustomization["resources"].as_array().unwrap().iter().map(|item| item.as_str().unwrap()).collect();
@@ -340,7 +343,7 @@ fn pods_are_unprivileged_and_run_as_the_image_user() {
 
 #[test]
 fn kubectl_accepts_the_kustomizations() {
-    for (directory, has_tls) in [("packaging/kubernetes", false), ("packaging/kubernetes-tls", true)] {
+    for (directory, has_tls) in [("packaging/kubernetes", false), ("packaging/kubernetes-tls", true), (FLEET, false)] {
         let Some(output) = tool("kubectl", &["kustomize", directory], &root()) else { return };
         let text = output_text(&output);
         assert!(output.status.success(), "{text}");
@@ -400,6 +403,71 @@ fn selectors_match_node_and_client_labels() {
     assert_eq!((&near["podSelector"]["matchLabels"], &near["namespaceSelector"]), (&label, &Value::Null));
     assert_eq!((&far["podSelector"]["matchLabels"], &far["namespaceSelector"]["matchLabels"]), (&label, &label));
     assert!(read("docs/guides/packaging.md").contains("`quorate-client: \"true\"`"), "the page names another label");
+}
+
+// -- A fleet on Kubernetes ---------------------------------------------------------------------------------------------
+
+const FLEET: &str = "packaging/kubernetes-fleet";
+const FLEET_SERVICE: &str = "examples/regional_tier.rs";
+
+/// Returns the entry with the given name from a list, such as a container's variables or ports.
+fn entry<'a>(list: &'a Value, name: &str) -> &'a Value {
+    list.as_array().unwrap().iter().find(|entry| entry["name"] == name).unwrap_or_else(|| panic!("no {name} in {list}"))
+}
+
+#[test]
+fn fleet_seed_lists_every_pod_at_its_peer_address() {
+    let objects = objects_in(FLEET);
+    let template = &objects["Deployment/regional-tier"]["spec"]["template"];
+    let container = &template["spec"]["containers"][0];
+    let value_of = |name| entry(&container["env"], name)["value"].as_str().unwrap();
+    let port_of = |name| &entry(&container["ports"], name)["containerPort"];
+
+    let (seed, seed_port) = value_of("TIER_SEEDS").split_once(':').unwrap();
+    let peers = &objects[&format!("Service/{seed}")]["spec"];
+    assert_eq!(peers["clusterIP"], "None");
+    assert_eq!(peers["publishNotReadyAddresses"], true);
+    assert_eq!(seed_port, port_of("peer").to_string(), "a headless service does not map ports");
+    assert_eq!(value_of("TIER_PEER"), format!("$(POD_IP):{seed_port}"));
+    assert_eq!(port_of("http"), port(value_of("TIER_HTTP")));
+    // Kubernetes expands $(POD_IP) only in entries after its definition.
+    assert_eq!(container["env"][0]["name"], "POD_IP");
+    assert_eq!(container["env"][0]["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
+
+    for (object, selector) in [
+        ("Deployment/regional-tier", "/spec/selector/matchLabels"),
+        ("Service/regional-tier", "/spec/selector"),
+        ("Service/regional-tier-peers", "/spec/selector"),
+        ("PodDisruptionBudget/regional-tier", "/spec/selector/matchLabels"),
+        ("NetworkPolicy/regional-tier", "/spec/podSelector/matchLabels"),
+        ("NetworkPolicy/regional-tier", "/spec/ingress/0/from/0/podSelector/matchLabels"),
+    ] {
+        assert_eq!(objects[object].pointer(selector), Some(&template["metadata"]["labels"]), "{object}");
+    }
+}
+
+#[test]
+fn fleet_deployment_matches_the_example_and_leaves_time_for_the_hand_over() {
+    let objects = objects_in(FLEET);
+    let source = read(FLEET_SERVICE);
+    let deployment = &objects["Deployment/regional-tier"]["spec"];
+    let pod = &deployment["template"]["spec"];
+    let container = &pod["containers"][0];
+    for variable in &container["env"].as_array().unwrap()[1..] {
+        let name = &variable["name"];
+        assert!(source.contains(&format!("env::var({name})")), "{FLEET_SERVICE} does not read {name}");
+    }
+    for (probe, path) in [("livenessProbe", "/livez"), ("readinessProbe", "/readyz")] {
+        assert_eq!(container[probe]["httpGet"], serde_json::json!({"path": path, "port": "http"}));
+        assert!(source.contains(&format!(".route({path:?}")), "{FLEET_SERVICE} does not serve {path}");
+    }
+    assert!(deployment["replicas"].as_u64().unwrap() >= 3, "a new fleet waits for three instances");
+    assert_eq!(deployment["strategy"]["rollingUpdate"], serde_json::json!({"maxSurge": 1, "maxUnavailable": 0}));
+
+    let pause: u64 = container["lifecycle"]["preStop"]["exec"]["command"][1].as_str().unwrap().parse().unwrap();
+    let (_, drain) = source.split_once("const DRAIN_TIMEOUT: Duration = Duration::from_secs(").unwrap();
+    let drain: u64 = drain.split_once(')').unwrap().0.parse().unwrap();
+    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() > pause + drain + shutdown_seconds());
 }
 
 // -- systemd and Debian --------------------------------------------------------------------------------------------------
