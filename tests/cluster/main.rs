@@ -26,6 +26,7 @@ mod durability;
 mod embedding;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod feed_mirror;
+mod fleet;
 mod hints;
 mod layouts;
 mod leaks;

@@ -113,7 +113,10 @@ impl Server {
 
     pub(crate) fn start(&mut self) {
         assert!(self.child.is_none(), "the node is already running");
-        std::fs::create_dir_all(&self.directory).unwrap();
+        let is_ephemeral = self.flags.iter().any(|flag| flag == "--set=cluster.ephemeral=true");
+        if !is_ephemeral {
+            std::fs::create_dir_all(&self.directory).unwrap();
+        }
         let log =
             std::fs::OpenOptions::new().create(true).append(true).open(self.directory.with_extension("log")).unwrap();
         let mut words: Vec<String> = self.runner.clone();
@@ -161,6 +164,13 @@ impl Server {
         let sent = Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
         assert!(sent.success());
         child.wait().unwrap()
+    }
+
+    /// Waits for the process to exit by itself.
+    pub(crate) async fn wait_for_exit(&mut self) -> std::process::ExitStatus {
+        let child = self.child.as_mut().unwrap();
+        super::wait::until("the server exits", async || child.try_wait().unwrap().is_some()).await;
+        self.child.take().unwrap().wait().unwrap()
     }
 
     /// Sends a signal by name.

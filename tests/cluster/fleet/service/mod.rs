@@ -1,0 +1,6 @@
+//! The service of `examples/regional_tier.rs`, as separate processes.
+
+mod deploys;
+mod instance;
+mod load;
+mod requests;
