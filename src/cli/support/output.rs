@@ -81,6 +81,9 @@ impl Failure {
             _ if matches!(error.reason(), Some(ErrorReason::RateLimited | ErrorReason::BucketFull)) => {
                 "`quorate hot` and `quorate bucket list` show the load and the sizes; `quorate bucket set` changes a limit"
             }
+            _ if error.reason() == Some(ErrorReason::DataLost) => {
+                "check that the missing members have stopped, then run `quorate layout accept-data-loss`"
+            }
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
             _ if matches!(error.reason(), Some(ErrorReason::TlsHandshakeFailed | ErrorReason::TlsRequired)) => {
                 "a node with TLS needs --endpoint https://HOST:PORT, with a host in its certificate, and --ca-file"

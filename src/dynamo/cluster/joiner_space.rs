@@ -32,8 +32,12 @@ pub(super) async fn check(
     joiner: &Hello,
     weight: u32,
 ) -> Option<String> {
+    // Joiners must be able to relieve a fleet that is over its budget, even if the first cannot hold its share.
+    if layout.fleet().is_some() {
+        return None;
+    }
     let free = peers.send_to_address(&joiner.peer_address, &QueryFreeSpace {}, TIMEOUT).await.ok()?.bytes?;
-    let advice = "free some space or lower node.disk_reserve; without a disk, raise node.memory";
+    let advice = "free some space, raise an in-memory store's node.memory, or lower node.disk_reserve";
     if free == 0 {
         return Some(format!("its disk is full or has failed; {advice}"));
     }

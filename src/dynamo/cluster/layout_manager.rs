@@ -539,9 +539,12 @@ impl LayoutManager {
     }
 
     fn refuse_as_removed(&self, version: u64) {
-        let is_fleet = self.newest().is_some_and(|layout| layout.fleet().is_some());
-        let advice = if is_fleet { "" } else { "; stop it. To rejoin as a new node, start it with an empty directory" };
-        self.refuse_to_serve(format!("this node was removed from the cluster in layout {version} or earlier{advice}"));
+        let reason = format!("this node was removed from the cluster in layout {version} or earlier");
+        if self.newest().is_some_and(|layout| layout.fleet().is_some()) {
+            // The node has left, or warns of the reason when it rejoins.
+            return self.set_join_state(JoinState::Refused(reason));
+        }
+        self.refuse_to_serve(format!("{reason}; stop it. To rejoin as a new node, start it with an empty directory"));
     }
 
     fn refuse_to_serve(&self, reason: String) {

@@ -82,15 +82,14 @@ impl MemberWatch {
         let node = &self.manager.inner;
         let up = node.peers.up();
         let health = node.replica.health();
-        let own = MemberStatus {
-            is_writable: !health.is_read_only() && !health.disk_space().is_below_reserve(),
-            has_slow_disk: false,
-            pages: None,
-        };
+        // A full member of a fleet still accepts transfers.
+        let needs_space = snapshot.newest().fleet().is_none();
+        let is_full = needs_space && health.disk_space().is_below_reserve();
+        let own = MemberStatus { is_writable: !health.is_read_only() && !is_full, has_slow_disk: false, pages: None };
         let status_of = |store| match store == snapshot.me {
             true => own,
             false => MemberStatus {
-                is_writable: up.accepts_writes(store, true) && !up.lacks_layout(store),
+                is_writable: up.accepts_writes(store, needs_space) && !up.lacks_layout(store),
                 has_slow_disk: !up.has_working_disk(store),
                 pages: self.manager.transfer_activity().of(store),
             },

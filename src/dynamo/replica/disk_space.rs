@@ -71,6 +71,8 @@ pub struct DiskSpaceTracker {
     is_memory: bool,
     /// Record bytes that repairs may add to an in-memory store before the next measurement.
     left_for_repairs: AtomicU64,
+    /// Whether repairs and transfers are accepted beyond the reserve.
+    admits_all_repairs: AtomicBool,
     /// Record bytes that all shards have accepted for an in-memory store, but not yet committed.
     uncommitted: AtomicU64,
 }
@@ -91,6 +93,7 @@ impl DiskSpaceTracker {
             left: AtomicU64::new(u64::MAX),
             is_memory: false,
             left_for_repairs: AtomicU64::new(u64::MAX),
+            admits_all_repairs: AtomicBool::new(false),
             uncommitted: AtomicU64::new(0),
         }
     }
@@ -108,6 +111,11 @@ impl DiskSpaceTracker {
         if !self.is_memory {
             self.reserve.set(reserve);
         }
+    }
+
+    /// Accepts repairs and transfers whatever space is left. They copy only data that some replica has accepted.
+    pub(crate) fn admit_all_repairs(&self) {
+        self.admits_all_repairs.store(true, Ordering::Release);
     }
 
     /// Returns whether the space is an in-memory store's limit.
@@ -188,7 +196,9 @@ impl DiskSpaceTracker {
     pub(super) fn admits(&self, local: &Object, incoming: &Object, cause: MergeCause) -> bool {
         let free = match cause {
             MergeCause::Written => !self.is_below_reserve(),
-            MergeCause::Repair | MergeCause::Anew => !self.is_below_half_reserve(),
+            MergeCause::Repair | MergeCause::Anew => {
+                self.admits_all_repairs.load(Ordering::Acquire) || !self.is_below_half_reserve()
+            }
             MergeCause::Mend => true,
         };
         free || incoming.siblings().iter().all(|sibling| {

@@ -121,6 +121,8 @@ impl HealthCheck<'_> {
             let name = &member.name;
             let (advice, command) = if !snapshot.reaches_majority(&up) {
                 ("start it, or check the network", "quorate members".to_owned())
+            } else if self.node.fleet.is_some() {
+                ("the fleet removes it once that is safe or it is gone", "quorate members".to_owned())
             } else if joins {
                 ("if it will not come back, abort the change", "quorate layout abort".to_owned())
             } else {
@@ -485,10 +487,11 @@ impl HealthCheck<'_> {
             list.add("read_only", text);
         }
         if deletes_only {
-            list.add(
-                "deletes_only",
-                format!("{name} accepts no new values because only its disk reserve is left; free some space"),
-            );
+            let cause = match self.node.fleet {
+                Some(_) => "its memory budget is used up; delete data or add instances",
+                None => "only its disk reserve is left; free some space",
+            };
+            list.add("deletes_only", format!("{name} accepts no new values because {cause}"));
         }
         let settled = self.node.env.clock.now().since(status.since) >= STARTUP_GRACE;
         if settled && writes_blocked && !read_only && !draining {
@@ -546,7 +549,8 @@ impl HealthCheck<'_> {
                 "the replication factor of bucket {first}{others} exceeds the number of members; each member stores \
              one replica"
             );
-            list.add_with_command("fewer_than_n", text, "quorate layout plan --add NAME");
+            let command = if self.node.fleet.is_some() { "" } else { "quorate layout plan --add NAME" };
+            list.add_with_command("fewer_than_n", text, command);
         }
         list.0.extend(self.catalog.unsatisfiable_levels_warning(layout));
         if let Some(reason) = single_node_warning(layout, seeds) {

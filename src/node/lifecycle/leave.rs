@@ -7,22 +7,25 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::drain;
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
-use crate::kv::{Error, ErrorCode};
+use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
 use crate::protocol::ring::{Member, change};
+use crate::protocol::types::Mono;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time in which members of a fleet that are stopped together learn of each other.
 const GATHER_TIME: Duration = Duration::from_millis(200);
+/// Time for which a leave lets joiners go first, if some member stays anyway.
+const ADMISSION_TIME: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the proposal that drops this node. Any member proposes the same a little later.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,14 +60,20 @@ pub(super) async fn leave_fleet(services: &NodeServices, timeout: Duration) -> R
         let mut departure = Departure::begin(services).await;
         loop {
             match departure.advance().await {
-                Progress::Waiting => env.clock.sleep(POLL_INTERVAL).await,
-                Progress::Left => return,
+                Progress::Waiting => {
+                    obstacle = None;
+                    env.clock.sleep(POLL_INTERVAL).await;
+                }
+                Progress::Left => return info!("this node has handed over its data and left the fleet"),
                 Progress::Pointless(error) => {
                     // The others must still see that this node does not stay.
                     departure.is_final = true;
                     return info!(why = error.detail, "stopping without handing over data");
                 }
                 Progress::Blocked(error) => {
+                    if obstacle.is_none() {
+                        warn!(why = error.detail, "cannot hand over this node's data yet");
+                    }
                     obstacle = Some(error.detail);
                     env.clock.sleep(RETRY_DELAY).await;
                 }
@@ -73,7 +82,8 @@ pub(super) async fn leave_fleet(services: &NodeServices, timeout: Duration) -> R
     };
     let result = env.timeout(timeout, leaving).await;
     result.map_err(|_| {
-        let cause = obstacle.unwrap_or_else(|| "a layout change has not finished".to_owned());
+        let cause =
+            obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
         StorageError::Io(format!(
             "this node did not hand over its data within {timeout:?}, so the fleet treats its stop as a crash: {cause}"
         ))
@@ -84,6 +94,7 @@ pub(super) async fn leave_fleet(services: &NodeServices, timeout: Duration) -> R
 struct Departure<'a> {
     services: &'a NodeServices,
     node: &'a NodeState,
+    began: Mono,
     was_draining: bool,
     is_final: bool,
 }
@@ -91,7 +102,8 @@ struct Departure<'a> {
 impl<'a> Departure<'a> {
     async fn begin(services: &'a NodeServices) -> Self {
         let node = &*services.state;
-        let this = Self { services, node, was_draining: node.is_draining(), is_final: false };
+        let this =
+            Self { services, node, began: node.env.clock.now(), was_draining: node.is_draining(), is_final: false };
         node.is_leaving.set(true);
         drain::begin(node);
         let has_peers = node.layout_manager.newest().is_some_and(|layout| layout.members().len() > 1);
@@ -121,11 +133,11 @@ impl<'a> Departure<'a> {
             let detail = format!("this node cannot hand over its data: {reason}");
             return Progress::Pointless(Error::refused(ErrorCode::NotServing, detail));
         }
-        if self.staying(&snapshot).is_empty() {
-            let has_joiners = node.fleet.is_some() && !node.cluster_service.joiners().now().is_empty();
-            if has_joiners && snapshot.reaches_majority(&node.peers.up()) {
-                return Progress::Waiting;
-            }
+        let staying = self.staying(&snapshot).len();
+        if (!has_handed_over || staying == 0) && self.awaits_joiners(&snapshot, staying) {
+            return Progress::Waiting;
+        }
+        if staying == 0 {
             let detail = "no other member stays in the cluster to take over this node's data";
             return Progress::Pointless(Error::refused(ErrorCode::LayoutRefused, detail));
         }
@@ -157,9 +169,24 @@ impl<'a> Departure<'a> {
         let is_overtaken = node.layout_manager.snapshot().is_none_or(|current| !current.routes_like(snapshot));
         if is_overtaken || error.code == ErrorCode::LayoutConflict {
             Progress::Waiting
+        } else if error.reason() == Some(ErrorReason::ForceRequired) {
+            let detail = "too few of the other members are up to keep a quorum without this node; start them, or check \
+                the network";
+            Progress::Blocked(Error { detail: detail.into(), ..error })
         } else {
             Progress::Blocked(error)
         }
+    }
+
+    /// Returns whether a fleet should admit its waiting instances first, because too few members would be left.
+    fn awaits_joiners(&self, snapshot: &LayoutSnapshot, staying: usize) -> bool {
+        let node = self.node;
+        let lacks_replicas = staying < usize::from(snapshot.newest().spec().default_bucket.n);
+        let has_time = node.env.clock.now().since(self.began) < ADMISSION_TIME;
+        node.fleet.is_some()
+            && (staying == 0 || lacks_replicas && has_time)
+            && !node.cluster_service.joiners().now().is_empty()
+            && snapshot.reaches_majority(&node.peers.up())
     }
 
     /// Returns the members that could take over this node's data.

@@ -57,10 +57,8 @@ pub(super) fn supervise(node: &Node, mut store: Arc<MemoryStorage>, stores: Stor
     supervisor.spawn(async move {
         loop {
             env.clock.sleep(POLL_INTERVAL).await;
-            if !is_due(&node.inner) {
-                continue;
-            }
-            warn!("discarding this node's data, and joining the fleet as a new member");
+            let Some(reason) = reason_to_rejoin(&node.inner) else { continue };
+            warn!(why = reason, "discarding this node's data, and joining the fleet as a new member");
             shutdown::retire(&node.inner).await;
             store.erase();
             store = stores.in_memory();
@@ -72,14 +70,12 @@ pub(super) fn supervise(node: &Node, mut store: Arc<MemoryStorage>, stores: Stor
     });
 }
 
-/// Returns whether these services are about to be replaced.
-fn is_due(services: &NodeServices) -> bool {
+/// Returns `None` unless these services are about to be replaced.
+fn reason_to_rejoin(services: &NodeServices) -> Option<String> {
     let node = &services.state;
-    node.fleet.is_some()
-        && matches!(node.join_state(), JoinState::Refused(_))
-        && !node.is_leaving.get()
-        && !services.host.supervisor.is_cancelled()
-        && !node.env.buggify.injects(Bug::NoRejoin)
+    let JoinState::Refused(reason) = node.join_state() else { return None };
+    let stays = !node.is_leaving.get() && !services.host.supervisor.is_cancelled();
+    (node.fleet.is_some() && stays && !node.env.buggify.injects(Bug::NoRejoin)).then_some(reason)
 }
 
 /// Runs `wait` on the node's services, and again on their successor if they are replaced.
@@ -90,7 +86,7 @@ where
     loop {
         let services = &*node.inner;
         let result = wait(services).await;
-        if !is_due(services) {
+        if reason_to_rejoin(services).is_none() {
             return result;
         }
         services.host.env.clock.sleep(POLL_INTERVAL).await;

@@ -136,6 +136,10 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let options = replica_options(&config);
     let replica = Replica::start(&env, storage, Arc::clone(&identity), &metrics, &options)?;
     replica.limit_queued_writes(node_options.resources.queued_writes());
+    if is_fleet {
+        // A refused transfer would lose a leaving member's data, and keep out the joiners that could make room.
+        replica.health().disk_space().admit_all_repairs();
+    }
     let hello = hello(&config, is_fleet, &identity);
     let drift = cluster.max_clock_drift;
     let peers = Peers::new(&env, Arc::clone(&transport), replica.clone(), hello, Arc::clone(&metrics), drift)?;

@@ -167,3 +167,18 @@ fn cut_region_is_removed_if_silence_counts_as_gone() {
         assert_fails(Setup::with_bug(SILENCE_IS_GONE), "removed the other region", scenario);
     }
 }
+
+#[test]
+fn region_that_is_cut_member_by_member_loses_none() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 4), ("us", 3)]).await?;
+        let (home, remote) = instances.split_at(4);
+        for instance in remote {
+            home.iter().for_each(|other| fleet.net.partition(&[&instance.address], &[&other.address]));
+            fleet.time.sleep(2 * SECOND).await;
+        }
+        fleet.time.sleep(2 * REMOVE_AFTER).await;
+        ensure!(home[0].members().len() == instances.len(), "a member of the cut region was removed");
+        Ok(())
+    });
+}

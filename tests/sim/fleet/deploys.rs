@@ -7,7 +7,7 @@ use quorate::env::unstable::STOP_WITHOUT_LEAVING;
 use quorate::sim::net::Link;
 
 use super::checks::{check_caches, check_keys, check_unmarked, write_keys};
-use super::harness::{Fleet, HOME, REMOVE_AFTER, Setup};
+use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::load::Load;
 use super::{Checked, assert_fails, assert_holds};
 use crate::sloppy::SECOND;
@@ -159,5 +159,29 @@ fn deploy_proceeds_beside_a_slow_member_which_is_not_removed() {
         load.check_no_loss_reported()?;
         load.check_no_hidden_loss().await?;
         check_keys(&old[3], &keys, Level::Quorum).await
+    });
+}
+
+#[test]
+fn full_fleet_scales_in_without_loss_and_scales_out_to_make_room() {
+    assert_holds(Setup { memory: Some(64 << 20), ..Setup::default() }, async |fleet| {
+        let instances = fleet.found(4).await?;
+        let keys = write_keys(&instances[0], "small", Level::Quorum).await?;
+        let value = vec![7; 256 << 10];
+        for number in 0..72 {
+            // The last ones may be refused.
+            let _ = instances[0].store.put(&format!("large-{number}"), value.clone()).await;
+        }
+        fleet.stop(&instances[3]).await?;
+        fleet.settle().await?;
+        let stays = &instances[0];
+        ensure!(stays.store.put("more", value.clone()).await.is_err(), "the members are not full");
+        check_keys(stays, &keys, Level::All).await?;
+        fleet.start(3).await;
+        fleet.settle().await?;
+        let is_full = |instance: &Instance| instance.has_warning("deletes_only");
+        fleet.until("the members have room", || !fleet.instances().iter().any(is_full)).await?;
+        write_keys(stays, "later", Level::All).await?;
+        check_unmarked(fleet)
     });
 }

@@ -41,6 +41,8 @@ pub(super) struct Setup {
     pub(super) on_data_loss: OnDataLoss,
     /// The GC grace period and idempotency window, instead of the defaults.
     pub(super) linger: Option<Duration>,
+    /// The memory budget.
+    pub(super) memory: Option<usize>,
 }
 
 impl Default for Setup {
@@ -53,6 +55,7 @@ impl Default for Setup {
             remove_after: REMOVE_AFTER,
             on_data_loss: OnDataLoss::Refuse,
             linger: None,
+            memory: None,
         }
     }
 }
@@ -207,6 +210,7 @@ impl Fleet {
         let mut options = NodeOptions::default();
         options.fleet.remove_after = self.setup.remove_after;
         options.fleet.on_data_loss = self.setup.on_data_loss;
+        options.resources.memory = self.setup.memory;
         let builder = Node::builder().config(self.config(address, region)).options(options);
         let builder = builder.ephemeral(self.setup.ephemeral).env(env).transport(Arc::new(transport));
         let node = Box::pin(builder.start()).await.unwrap();

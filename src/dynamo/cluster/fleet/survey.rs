@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tracing::warn;
 
 use super::wire::Answer;
 use super::{Fleet, Inner};
@@ -113,9 +112,6 @@ impl Fleet {
             Probed::Vacant | Probed::Silent => None,
         });
         if let Some(reason) = self.reason_to_rejoin(&history, &reports.collect::<Vec<_>>()) {
-            if node.layout_manager.join_state() == JoinState::Serving {
-                warn!(why = reason, "this node stops serving requests");
-            }
             node.layout_manager.set_join_state(JoinState::Refused(reason.into()));
         }
     }

@@ -88,7 +88,8 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
     // A dead joiner holds up every other change, and has acknowledged no write alone.
     let dead_joiners = gone.iter().filter(|store| view.chain.newest().is_non_voter(**store));
     let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).copied().collect();
-    if !due.is_empty() && is_safe_to_remove(view, &due, seen.unsynced) {
+    // The members of a cut region fall due one by one, and without the others no change could finish.
+    if !due.is_empty() && is_safe_to_remove(view, missing, seen.unsynced) {
         return Some(Removal { stores: due, kind: RemovalKind::Safe });
     }
     let stores = &overdue & &gone;
