@@ -327,7 +327,7 @@ impl Fleet {
     fn rank(&self, layout: &Layout) -> impl Ord + use<> {
         let history = layout.period.history;
         let is_forced = layout.mark == Mark::Forced && self.bug != Bug::ForcedRanksEqually;
-        (!is_forced, Reverse(history.cluster), layout.members().count_ones(), history.forks)
+        (!is_forced, layout.members().count_ones(), Reverse(history.cluster), history.forks)
     }
 
     fn yields(&self, state: &State, by: usize, to: usize) -> bool {

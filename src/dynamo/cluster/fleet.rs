@@ -245,7 +245,7 @@ impl Fleet {
         } else if must_mark_loss.load(Ordering::Acquire) && !is_marked {
             warn!("this process has served writes that the fleet that it has rejoined may lack");
             node.layout_manager.propose(fleet::mark_loss(&snapshot.chain)?, PROPOSAL_TIMEOUT).await?;
-        } else if is_marked && options.on_data_loss == OnDataLoss::Continue && snapshot.view().is_complete() {
+        } else if is_marked && options.on_data_loss == OnDataLoss::Continue {
             self.accept_loss().await?;
         }
         Ok(())

@@ -35,7 +35,7 @@ use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::movers::Movers;
 use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage};
 use crate::protocol::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
-use crate::protocol::ring::risk::Pledge;
+use crate::protocol::ring::risk::{Pledge, ReplicaShortfall};
 use crate::protocol::ring::{Chain, ChainView, Layout, Member};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, PartitionId, StoreId, Wall};
@@ -253,10 +253,19 @@ impl LayoutOperations {
 
     /// Commits the layout in which these members hand over their partitions.
     pub(crate) async fn decommission(&self, stores: Vec<StoreId>) -> Result<LayoutChangeStarted, Error> {
+        let snapshot = self.serving_layouts()?;
         let leave = stores.iter().map(ToString::to_string).collect();
         let plan = self.make_plan(PlanRequest { leave, ..PlanRequest::default() })?;
         let version = plan.next.version();
-        self.propose(plan, CommitRequest { version, force: false, accept_data_loss: false }).await
+        // A region that is cut off must not keep the members of the others from leaving.
+        let before = self.with_facts(&snapshot, |view, facts| operations::risks(view, facts, snapshot.newest())).thin;
+        let is_elsewhere = |short: &ReplicaShortfall| {
+            let is_home = |region: &str| stores.iter().any(|store| snapshot.newest().region_of(*store) == Some(region));
+            let is_old = |old: &ReplicaShortfall| old.region == short.region && old.bucket == short.bucket;
+            before.iter().any(is_old) && !short.region.as_deref().is_some_and(is_home)
+        };
+        let force = plan.risks.thin.iter().all(is_elsewhere);
+        self.propose(plan, CommitRequest { version, force, accept_data_loss: false }).await
     }
 
     pub(crate) async fn accept_loss(&self) -> Result<LayoutChangeStarted, Error> {
@@ -473,7 +482,7 @@ impl LayoutOperations {
         if loses.is_empty() || consent.accept_data_loss {
             return Vec::new();
         }
-        let text = |short: &crate::protocol::ring::risk::ReplicaShortfall| {
+        let text = |short: &ReplicaShortfall| {
             format!(
                 "acknowledged writes may be lost: {short}; the previous change had progressed further than this \
              node knew"

@@ -88,7 +88,7 @@ impl History {
     /// Orders histories by how much data they are likely to have.
     fn rank(&self) -> impl Ord + use<> {
         let FleetState { founded_at, branch, mark, .. } = self.state;
-        (mark != LossMark::Forced, Reverse(founded_at), self.members, Reverse((self.cluster, branch)))
+        (mark != LossMark::Forced, self.members, Reverse(founded_at), Reverse((self.cluster, branch)))
     }
 }
 

@@ -182,3 +182,19 @@ fn region_that_is_cut_member_by_member_loses_none() {
         Ok(())
     });
 }
+
+#[test]
+fn instance_leaves_while_a_smaller_region_is_cut() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 5), ("us", 3)]).await?;
+        let (home, remote) = instances.split_at(5);
+        fleet.isolate(remote);
+        fleet.time.sleep(5 * SECOND).await;
+        let keys = write_keys(&home[0], "during", Level::LocalQuorum).await?;
+        fleet.stop(&home[4]).await?;
+        check_keys(&home[1], &keys, Level::LocalQuorum).await?;
+        fleet.heal();
+        fleet.settle().await?;
+        check_unmarked(fleet)
+    });
+}
