@@ -26,6 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const GATHER_TIME: Duration = Duration::from_millis(200);
 /// Time for which a leave lets joiners go first, if some member stays anyway.
 const ADMISSION_TIME: Duration = Duration::from_secs(5);
+/// Time in which a listed instance must ask to join, if no member stays.
+const DISCOVERY_TIME: Duration = Duration::from_secs(2);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the proposal that drops this node. Any member proposes the same a little later.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +70,10 @@ pub(super) async fn leave_fleet(services: &NodeServices, timeout: Duration) -> R
                 Progress::Pointless(error) => {
                     // The others must still see that this node does not stay.
                     departure.is_final = true;
-                    return info!(why = error.detail, "stopping without handing over data");
+                    if services.state.layout_manager.snapshot().is_some() {
+                        warn!(why = error.detail, "stopping without handing over this node's data");
+                    }
+                    return;
                 }
                 Progress::Blocked(error) => {
                     if obstacle.is_none() {
@@ -181,12 +186,14 @@ impl<'a> Departure<'a> {
     /// Returns whether a fleet should admit its waiting instances first, because too few members would be left.
     fn awaits_joiners(&self, snapshot: &LayoutSnapshot, staying: usize) -> bool {
         let node = self.node;
-        let lacks_replicas = staying < usize::from(snapshot.newest().spec().default_bucket.n);
-        let has_time = node.env.clock.now().since(self.began) < ADMISSION_TIME;
-        node.fleet.is_some()
-            && (staying == 0 || lacks_replicas && has_time)
-            && !node.cluster_service.joiners().now().is_empty()
-            && snapshot.reaches_majority(&node.peers.up())
+        let Some(fleet) = node.fleet.as_ref().filter(|_| snapshot.reaches_majority(&node.peers.up())) else {
+            return false;
+        };
+        let waited = node.env.clock.now().since(self.began);
+        if node.cluster_service.joiners().now().is_empty() {
+            return staying == 0 && waited < DISCOVERY_TIME && fleet.lists_non_member(snapshot);
+        }
+        staying == 0 || staying < usize::from(snapshot.newest().spec().default_bucket.n) && waited < ADMISSION_TIME
     }
 
     /// Returns the members that could take over this node's data.

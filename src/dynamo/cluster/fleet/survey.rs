@@ -62,6 +62,12 @@ impl Fleet {
         self.inner.survey.lock().leaving.contains(&store)
     }
 
+    /// Returns whether the seeds list an instance that is no member, and so may be about to join.
+    pub(crate) fn lists_non_member(&self, snapshot: &LayoutSnapshot) -> bool {
+        let is_member = |address: &String| snapshot.newest().members().iter().any(|it| it.peer_address == *address);
+        self.inner.seeds.complete_listing().is_some_and(|listed| !listed.iter().all(is_member))
+    }
+
     /// Returns whether this node has evidence that a member will not return.
     pub(crate) fn is_gone(&self, store: StoreId) -> bool {
         let survey = self.inner.survey.lock();
