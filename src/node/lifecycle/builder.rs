@@ -401,12 +401,12 @@ impl Builder {
         if self.host.is_some() {
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         }
-        let stores = Stores {
+        let mut stores = Stores {
             env: env.clone(),
             memory_limit: self.options.resources.memory_store_limit(),
             flush_delay: self.flush_delay.clone(),
+            in_memory: None,
         };
-        let mut in_memory = None;
         let storage = match (self.storage, self.data_dir) {
             (Some(storage), _) => storage,
             (None, Some(path)) => {
@@ -415,7 +415,7 @@ impl Builder {
                 let node = &self.config.node;
                 open_storage(&path, node.block_cache, &self.options.resources, node.disk_reserve, self.snapshots_dir)?
             }
-            (None, None) => Arc::clone(in_memory.insert(stores.in_memory())) as _,
+            (None, None) => stores.replace_in_memory(),
         };
         if storage.has_memory_limit() {
             // The store has the record cache's share of the budget.
@@ -451,7 +451,7 @@ impl Builder {
             FaultInjection { links, clock, disk, host }
         });
         let transport = fault_injection.as_ref().map_or(transport, |injection| Arc::clone(&injection.links) as _);
-        let fleet_store = in_memory.filter(|_| self.options.fleet.ephemeral);
+        let is_fleet = self.options.fleet.ephemeral;
         let node = startup::start(NodeParts {
             host: Host::new(&env),
             config: self.config,
@@ -462,8 +462,8 @@ impl Builder {
             fault_injection,
             fleet_memory: FleetMemory::default(),
         })?;
-        if let Some(store) = fleet_store {
-            rejoin::supervise(&node, store, stores);
+        if is_fleet {
+            rejoin::supervise(&node, stores);
         }
         Ok(node)
     }
@@ -474,11 +474,17 @@ pub(super) struct Stores {
     env: Env,
     memory_limit: Option<usize>,
     flush_delay: Option<Arc<FlushDelay>>,
+    in_memory: Option<Arc<MemoryStorage>>,
 }
 
 impl Stores {
-    pub(super) fn in_memory(&self) -> Arc<MemoryStorage> {
-        Arc::new(MemoryStorage::ephemeral(Arc::clone(&self.env.entropy)).with_limit(self.memory_limit))
+    /// Erases the previous in-memory store, if any, and creates an empty one.
+    pub(super) fn replace_in_memory(&mut self) -> Arc<dyn Storage> {
+        let store = Arc::new(MemoryStorage::ephemeral(Arc::clone(&self.env.entropy)).with_limit(self.memory_limit));
+        if let Some(previous) = self.in_memory.replace(Arc::clone(&store)) {
+            previous.erase();
+        }
+        store
     }
 
     /// Adds the injected flush delay, if any.

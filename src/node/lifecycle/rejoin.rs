@@ -16,7 +16,6 @@ use crate::dynamo::cluster::JoinState;
 use crate::node::{Config, Node, NodeOptions, NodeServices, StartError};
 use crate::platform::env::{Bug, Env, Tasks};
 use crate::platform::storage::Storage;
-use crate::platform::storage::memory::MemoryStorage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,8 +49,8 @@ impl Host {
     }
 }
 
-/// Rejoins whenever the node has stopped serving without being asked to leave. `store` is its current store.
-pub(super) fn supervise(node: &Node, mut store: Arc<MemoryStorage>, stores: Stores) {
+/// Rejoins whenever the node has stopped serving without being asked to leave.
+pub(super) fn supervise(node: &Node, mut stores: Stores) {
     let mut node = node.clone();
     let Host { env, supervisor } = node.inner.host.clone();
     supervisor.spawn(async move {
@@ -60,9 +59,8 @@ pub(super) fn supervise(node: &Node, mut store: Arc<MemoryStorage>, stores: Stor
             let Some(reason) = reason_to_rejoin(&node.inner) else { continue };
             warn!(why = reason, "discarding this node's data, and joining the fleet as a new member");
             shutdown::retire(&node.inner).await;
-            store.erase();
-            store = stores.in_memory();
-            match start_successor(&node.inner, stores.wrap(Arc::clone(&store) as _)) {
+            let store = stores.replace_in_memory();
+            match start_successor(&node.inner, stores.wrap(store)) {
                 Ok(successor) => node = successor,
                 Err(error) => return error!(%error, "cannot rejoin the fleet; restart this process"),
             }

@@ -394,7 +394,8 @@ pub fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static
 
 /// Returns whether a seed has a host name, which may have several addresses.
 pub(crate) fn is_name(seed: &str) -> bool {
-    seed.parse::<std::net::SocketAddr>().is_err()
+    let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
+    !host.starts_with('[') && host.contains(|char: char| !char.is_ascii_digit() && char != '.')
 }
 
 /// Returns the highest number of nodes that these seeds can stand for.
