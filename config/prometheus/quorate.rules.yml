@@ -39,6 +39,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.member }} is degraded ({{ $labels.cause }}). Nodes that report it: {{ $value }}."
+      - alert: QuorateFleetDataLost
+        expr: quorate_fleet_data_lost == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses store requests, because its fleet may have lost acknowledged writes."
       - alert: QuorateReadOnly
         expr: quorate_read_only == 1
         labels:

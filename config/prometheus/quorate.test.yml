@@ -205,6 +205,18 @@ tests:
           - labels: '{alertname="QuorateReadOnly"}'
             value: 1
 
+  - name: a fleet has closed its stores
+    interval: 1m
+    input_series:
+      - series: quorate_fleet_data_lost{job="quorate", instance="beta:7401"}
+        values: 0x5 1x5
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - labels: '{alertname="QuorateFleetDataLost"}'
+            value: 1
+
   - name: a clock drifts
     interval: 1m
     input_series:

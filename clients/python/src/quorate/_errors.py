@@ -69,6 +69,7 @@ class ErrorReason(StrEnum):
     BUCKET_FULL = auto()
     CHANGES_DISABLED = auto()
     CONTEXT_OUTDATED = auto()
+    DATA_LOST = auto()
     DECOMMISSIONED = auto()
     DISK_STALLED = auto()
     NEEDS_PATCH = auto()
