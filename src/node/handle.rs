@@ -74,13 +74,13 @@ impl Node {
     /// There is no time limit. It fails, and the node serves again, if no other member stays, too few replicas are up, or
     /// a bucket would lose its only region. Dropping the future does not undo a change that has begun.
     pub async fn leave(&self) -> Result<(), Error> {
-        leave::leave(&self.inner).await
+        Box::pin(leave::leave(&self.inner)).await
     }
 
     /// Reopens the store buckets of a fleet that may have lost writes, with the data that is left. This asserts that the
     /// missing members have stopped. It does nothing if the stores are open, and fails outside a fleet.
     pub async fn accept_data_loss(&self) -> Result<(), Error> {
-        self.inner.layouts.accept_loss().await.map(drop)
+        Box::pin(self.inner.layouts.accept_loss()).await.map(drop)
     }
 
     /// Returns the options in effect.

@@ -323,15 +323,17 @@ impl<C> BucketHandle<C> {
     }
 
     /// Sends a write without a condition. A node refuses it if the handle's cache is gone, which restores the cache.
-    async fn put_or_delete(&self, mut request: WriteRequest) -> Result<(), Error> {
+    fn put_or_delete(&self, mut request: WriteRequest) -> impl Future<Output = Result<(), Error>> {
         request.requires_cache = self.cache_state.expected.is_set();
-        let retry = request.requires_cache.then(|| request.clone());
-        match (self.kv.submit(request).await, retry) {
-            (Err(error), Some(retry)) if restore::is_refusal(&error) => {
-                Box::pin(restore::before_write(self)).await?;
-                self.kv.submit(retry).await.map(drop)
-            }
-            (result, _) => result.map(drop),
+        // Requests stay out of the future, which every caller's own future contains.
+        let retry = request.requires_cache.then(|| Box::new(request.clone()));
+        let first = self.kv.submit(request);
+        async move {
+            let result = first.await.map(drop);
+            let Some(retry) = retry.filter(|_| result.as_ref().is_err_and(restore::is_refusal)) else { return result };
+            drop(result);
+            Box::pin(restore::before_write(self)).await?;
+            self.kv.submit(*retry).await.map(drop)
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), Storage
     let give_up = clock.now() + timeout;
     let must_leave =
         node.fleet.is_some() && !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
-    let left = if must_leave { leave::leave_fleet(services, timeout).await } else { Ok(()) };
+    let left = if must_leave { Box::pin(leave::leave_fleet(services, timeout)).await } else { Ok(()) };
     drain::begin(node);
     #[cfg(feature = "http")]
     super::listeners::close_listeners(services, give_up.since(clock.now())).await;
