@@ -210,8 +210,8 @@ impl Fleet {
         let mut options = NodeOptions::default();
         options.fleet.remove_after = self.setup.remove_after;
         options.fleet.on_data_loss = self.setup.on_data_loss;
-        options.resources.memory = self.setup.memory;
         let builder = Node::builder().config(self.config(address, region)).options(options);
+        let builder = self.setup.memory.into_iter().fold(builder, quorate::Builder::memory);
         let builder = builder.ephemeral(self.setup.ephemeral).env(env).transport(Arc::new(transport));
         let node = Box::pin(builder.start()).await.unwrap();
         let instance = Arc::new(Process {
