@@ -192,7 +192,7 @@ async fn commands_wait_for_paused_processes_at_the_default_settings() {
     servers.iter_mut().for_each(|server| server.set("cluster.partitions", "16"));
     start_all(&mut servers).await;
     let is_over = AtomicBool::new(false);
-    let started = AtomicUsize::new(0);
+    let replies: [AtomicUsize; 24] = Default::default();
     let client = async |number: usize| {
         let mut connection = Connection::open(&address).await.unwrap();
         let command = match number % 3 {
@@ -201,14 +201,16 @@ async fn commands_wait_for_paused_processes_at_the_default_settings() {
         };
         for count in (1..).take_while(|_| !is_over.load(SeqCst)) {
             assert_eq!(connection.call(&command).await, count.to_string());
-            started.fetch_add(usize::from(count == 1), SeqCst);
+            replies[number].fetch_add(1, SeqCst);
         }
     };
     let pauses = async {
-        while started.load(SeqCst) < 24 {
-            pause(Duration::from_millis(10)).await;
-        }
         for victims in [1..2, 1..3] {
+            // Otherwise the two pauses can merge into one, in which a full socket times out.
+            let before = replies.each_ref().map(|count| count.load(SeqCst));
+            while replies.iter().zip(before).any(|(count, before)| count.load(SeqCst) == before) {
+                pause(Duration::from_millis(10)).await;
+            }
             servers[victims.clone()].iter().for_each(|server| server.signal("STOP"));
             pause(Duration::from_secs(4)).await;
             servers[victims].iter().for_each(|server| server.signal("CONT"));
