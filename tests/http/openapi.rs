@@ -115,7 +115,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 29] = [
+const REFUSED: [(&str, &str); 30] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -131,6 +131,8 @@ const REFUSED: [(&str, &str); 29] = [
     ("skipMembers", "layout_refused"),
     ("abortLayout", "layout_refused"),
     ("forceLayout", "layout_refused"),
+    // The cluster is not a fleet.
+    ("acceptDataLoss", "layout_refused"),
     // Fault injection is disabled on these nodes.
     ("getFaults", "not_known"),
     ("getFaultsHead", "not_known"),

@@ -54,6 +54,7 @@ const NO_SUCCESS_CASE: [(&str, &str); 36] = [
     ("layout skip", "needs another permanently lost member for each run; same output as `layout commit`"),
     ("layout abort", "needs a stalled layout change; same output as `layout commit`"),
     ("layout force", "needs a permanently lost majority; same output as `layout commit`"),
+    ("layout accept-data-loss", "needs a fleet; see tests/cluster/fleet"),
 ];
 
 /// Cases that need no cluster.
@@ -65,8 +66,8 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "demo --nodes 5"),
     expect_exit(0, "config check"),
     expect_exit(2, "config check --set node.zoen=b"),
-    expect_exit(0, "config show --name n1").first(24),
-    expect_exit(0, "config show --name n1 --zone b --origin").first(24),
+    expect_exit(0, "config show --name n1").first(27),
+    expect_exit(0, "config show --name n1 --zone b --origin").first(27),
     expect_exit(2, "config show --set node.weight=heavy"),
     expect_exit(0, "config default").first(6).file(),
     expect_exit(2, "config default --zone b"),
@@ -226,6 +227,7 @@ const HEALTHY: &[Case] = &[
     expect_exit(1, "layout abort"),
     expect_exit(1, "layout skip n1 --yes"),
     expect_exit(1, "layout force --gone n3 --accept-data-loss --yes"),
+    expect_exit(1, "layout accept-data-loss --yes"),
     expect_exit(0, "bench --duration 1s --warmup 20ms --clients 4 --keys 10"),
     expect_exit(0, "fault show"),
     expect_exit(0, "fault slow n3 --by 1ms"),

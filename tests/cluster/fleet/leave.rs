@@ -78,7 +78,7 @@ async fn leave_is_refused_if_too_few_replicas_would_be_up() {
     until("n2 is down", async || nodes.iter().all(sees_it_down)).await;
 
     let error = leave(&nodes[0]).await.unwrap_err();
-    assert!(error.detail.contains("too few live replicas"), "{error}");
+    assert!(error.detail.contains("too few of the other members are up"), "{error}");
     assert_orders_are_readable(&nodes, 5).await;
     assert_eq!(nodes[1].status().members.len(), 3, "shutdown does not leave an ordinary cluster");
     embedded::stop(nodes).await;
