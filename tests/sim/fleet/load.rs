@@ -12,7 +12,7 @@ use super::harness::{Fleet, Instance};
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the clients have seen.
+/// The results of the clients' requests.
 #[derive(Default)]
 struct Log {
     is_stopped: bool,

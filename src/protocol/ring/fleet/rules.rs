@@ -34,7 +34,7 @@ impl Report {
     }
 
     /// Returns whether a member of `own` should join the reporter's history instead. A history without a majority never
-    /// wins, because it could admit nobody. A forced one gave itself its majority, so it wins only by rank.
+    /// wins, because it could admit no joiner. A forced one gave itself its majority, so it wins only by rank.
     pub(crate) fn wins_over(&self, own: &History, is_isolated: bool) -> bool {
         let Some(other) = self.history.filter(|other| self.has_majority && !other.is_same(own)) else { return false };
         other.rank() > own.rank() || is_isolated && other.state.mark != LossMark::Forced
