@@ -122,6 +122,18 @@ impl Storage for DelayedStorage {
         self.store.commit(batch, durability)
     }
 
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
+        if durability == Durability::Flush {
+            self.delay.wait();
+        }
+        self.store.commit_with_range_deletes(ranges, batch, durability)
+    }
+
     fn flush(&self) -> Result<Committed, StorageError> {
         self.delay.wait();
         self.store.flush()

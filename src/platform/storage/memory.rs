@@ -435,6 +435,17 @@ impl Storage for MemoryStorage {
         Ok(Committed { stall: self.drive.stall(faults.flush_stall) })
     }
 
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
+        let mut combined = self.drive.read().live.deletions(ranges);
+        combined.append(batch);
+        self.commit(combined, durability)
+    }
+
     fn flush(&self) -> Result<Committed, StorageError> {
         let mut state = self.writable()?;
         let faults = state.faults.clone();

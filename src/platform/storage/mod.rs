@@ -220,6 +220,27 @@ pub trait Storage: Send + Sync + 'static {
     /// requested durability.
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError>;
 
+    /// Like [`Storage::commit`], but first deletes the half-open `ranges`, atomically with the batch. An inverted range is
+    /// empty. No other thread may write in the ranges during the call.
+    ///
+    /// The default implementation scans the ranges, and commits nothing if that fails.
+    #[doc(hidden)]
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
+        let mut combined = Batch::new();
+        for (keyspace, from, to) in ranges {
+            for entry in self.scan(*keyspace, Bound::Included(from), Bound::Excluded(to)) {
+                combined.delete(*keyspace, entry?.0);
+            }
+        }
+        combined.append(batch);
+        self.commit(combined, durability)
+    }
+
     /// Makes every commit so far as durable as [`Durability::Flush`].
     fn flush(&self) -> Result<Committed, StorageError>;
 

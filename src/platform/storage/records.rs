@@ -8,6 +8,10 @@
 //!
 //! `tests/models/records.rs` checks every interleaving and shows that each step is necessary.
 //!
+//! A range deletion does not know its keys. It marks the *groups* that the range touches, and then advances their
+//! generations. A group is the keys that share their first four bytes, which are the partition. An entry is valid only in
+//! the generation in which its read began.
+//!
 //! After a failed commit its keys stay marked, so the now read-only store serves them. Only `get_cached` fills the
 //! cache, so writes and transfers do not evict hot records. On-disk corruption of a cached record is detected after
 //! eviction, or by a scan.
@@ -15,7 +19,7 @@
 use std::hash::{BuildHasher, DefaultHasher, Hasher};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,18 +35,40 @@ use crate::protocol::causality::digest_of_record;
 
 /// Number of counters of in-flight commits. Each key hashes to one.
 const MARKS: usize = 4096;
+/// Number of key groups. Further partitions share them.
+const GROUPS: usize = 1024;
 /// Number of cache shards, each with its own lock and capacity. A record larger than a shard is not cached.
 const CACHE_SHARDS: usize = 8;
 /// Bytes used by a cache entry in addition to its key and value.
-const OVERHEAD: usize = 184;
+const OVERHEAD: usize = 192;
 /// Size above which a record is not hashed when it is cached. Digest reads of such a record use the key index.
 const MAX_HASHED_BYTES: usize = 64 << 10;
+
+/// The range deletions in a group of keys.
+#[derive(Default)]
+struct Group {
+    begun: AtomicU64,
+    /// The group's generation. The group is marked while this is less than `begun`.
+    finished: AtomicU64,
+}
+
+#[derive(Clone)]
+struct Cached {
+    record: Record,
+    generation: u64,
+}
+
+/// Returns the first four bytes of a key, padded with zeros, as a number. It preserves the order of keys.
+fn prefix(key: &[u8]) -> usize {
+    u32::from_be_bytes([0, 1, 2, 3].map(|at| key.get(at).copied().unwrap_or(0))) as usize
+}
 
 /// A store wrapper that caches recently read records.
 pub struct RecordCache {
     store: Arc<dyn Storage>,
-    cache: Cache<Bytes, Record, Size, Seeded, DefaultLifecycle<Bytes, Record>>,
+    cache: Cache<Bytes, Cached, Size, Seeded, DefaultLifecycle<Bytes, Cached>>,
     marks: Box<[AtomicU32]>,
+    groups: Box<[Group]>,
     metrics: Arc<Metrics>,
 }
 
@@ -62,16 +88,54 @@ impl RecordCache {
         let options = options.build().expect("both required cache capacities are set");
         let cache = Cache::with_options(options, Size, Seeded(seed), DefaultLifecycle::default());
         let marks = (0..MARKS).map(|_| AtomicU32::new(0)).collect();
-        Self { store, cache, marks, metrics: Arc::clone(metrics) }
+        let groups = (0..GROUPS).map(|_| Group::default()).collect();
+        Self { store, cache, marks, groups, metrics: Arc::clone(metrics) }
     }
 
     fn mark(&self, key: &[u8]) -> &AtomicU32 {
         &self.marks[crc32fast::hash(key) as usize % MARKS]
     }
 
-    /// Returns whether an in-flight commit may change `key`, in which case reads must bypass the cache.
-    fn is_marked(&self, key: &[u8]) -> bool {
-        self.mark(key).load(Ordering::SeqCst) > 0
+    /// Returns the generation of `key`, or `None` if an in-flight commit may change it, so that reads must bypass the cache.
+    fn generation(&self, key: &[u8]) -> Option<u64> {
+        let group = &self.groups[prefix(key) % GROUPS];
+        let finished = group.finished.load(Ordering::SeqCst);
+        let is_marked = group.begun.load(Ordering::SeqCst) > finished || self.mark(key).load(Ordering::SeqCst) > 0;
+        (!is_marked).then_some(finished)
+    }
+
+    /// Returns the cached record of this generation, and evicts one of any other.
+    fn lookup(&self, key: &[u8], generation: u64) -> Option<Record> {
+        let kept = self.cache.get(key)?;
+        if kept.generation != generation {
+            self.cache.remove(key);
+            return None;
+        }
+        Some(kept.record)
+    }
+
+    fn groups_in<'a>(&'a self, ranges: &'a [(Keyspace, Bytes, Bytes)]) -> impl Iterator<Item = &'a Group> {
+        let objects = ranges.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Objects);
+        let prefixes = objects.flat_map(|(_, from, to)| (prefix(from)..=prefix(to)).take(GROUPS));
+        prefixes.map(|prefix| &self.groups[prefix % GROUPS])
+    }
+
+    /// Runs `commit` while the keys of `batch` are marked, and evicts them.
+    fn commit_and_evict(
+        &self,
+        batch: Batch,
+        commit: impl FnOnce(Batch) -> Result<Committed, StorageError>,
+    ) -> Result<Committed, StorageError> {
+        let changed = Self::changed_keys(&batch);
+        for key in &changed {
+            self.mark(key).fetch_add(1, Ordering::SeqCst);
+        }
+        let committed = commit(batch)?;
+        for key in &changed {
+            self.cache.remove(key);
+            self.mark(key).fetch_sub(1, Ordering::SeqCst);
+        }
+        Ok(committed)
     }
 
     /// Returns the object keys that a batch changes.
@@ -89,8 +153,8 @@ impl RecordCache {
 impl Storage for RecordCache {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if keyspace == Keyspace::Objects
-            && !self.is_marked(key)
-            && let Some((kept, _)) = self.cache.get(key)
+            && let Some(generation) = self.generation(key)
+            && let Some((kept, _)) = self.lookup(key, generation)
         {
             return Ok(Some(kept));
         }
@@ -109,25 +173,22 @@ impl Storage for RecordCache {
     }
 
     fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<Record>, StorageError>> {
-        if self.is_marked(key) {
-            return self.store.get_cached_record(key);
-        }
-        if let Some(kept) = self.cache.get(key) {
+        let Some(generation) = self.generation(key) else { return self.store.get_cached_record(key) };
+        if let Some(kept) = self.lookup(key, generation) {
             self.metrics.replica.cache_hits.inc();
             return Some(Ok(Some(kept)));
         }
         self.metrics.replica.cache_misses.inc();
         // Copy the key: it may be a slice that would keep a whole message buffer alive.
         match self.cache.get_value_or_guard(&Bytes::copy_from_slice(key), Some(Duration::ZERO)) {
-            GuardResult::Value(kept) => Some(Ok(Some(kept))),
-            // Another reader is already loading this key.
-            GuardResult::Timeout => self.store.get_cached_record(key),
+            // Another reader is loading this key, or has just done so.
+            GuardResult::Timeout | GuardResult::Value(_) => self.store.get_cached_record(key),
             GuardResult::Guard(place) => {
                 let mut found = self.store.get_cached_record(key)?;
                 if let Ok(Some((record, digest))) = &mut found {
                     *digest = (record.len() <= MAX_HASHED_BYTES).then(|| digest_of_record(record));
                     // Fails if a commit removed the placeholder in the meantime.
-                    let _ = place.insert((record.clone(), *digest));
+                    let _ = place.insert(Cached { record: (record.clone(), *digest), generation });
                 }
                 Some(found)
             }
@@ -153,14 +214,22 @@ impl Storage for RecordCache {
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
-        let changed = Self::changed_keys(&batch);
-        for key in &changed {
-            self.mark(key).fetch_add(1, Ordering::SeqCst);
+        self.commit_and_evict(batch, |batch| self.store.commit(batch, durability))
+    }
+
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
+        for group in self.groups_in(ranges) {
+            group.begun.fetch_add(1, Ordering::SeqCst);
         }
-        let committed = self.store.commit(batch, durability)?;
-        for key in &changed {
-            self.cache.remove(key);
-            self.mark(key).fetch_sub(1, Ordering::SeqCst);
+        let committed =
+            self.commit_and_evict(batch, |batch| self.store.commit_with_range_deletes(ranges, batch, durability))?;
+        for group in self.groups_in(ranges) {
+            group.finished.fetch_add(1, Ordering::SeqCst);
         }
         Ok(committed)
     }
@@ -210,9 +279,9 @@ impl Storage for RecordCache {
 #[derive(Clone, Copy, Debug)]
 struct Size;
 
-impl Weighter<Bytes, Record> for Size {
-    fn weight(&self, key: &Bytes, (value, _): &Record) -> u64 {
-        (key.len() + value.len() + OVERHEAD) as u64
+impl Weighter<Bytes, Cached> for Size {
+    fn weight(&self, key: &Bytes, cached: &Cached) -> u64 {
+        (key.len() + cached.record.0.len() + OVERHEAD) as u64
     }
 }
 
@@ -232,7 +301,7 @@ impl BuildHasher for Seeded {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, AtomicU64};
+    use std::sync::atomic::AtomicBool;
 
     use super::*;
     use crate::platform::env::Entropy;
@@ -275,6 +344,22 @@ mod tests {
         cache.commit(batch, Durability::Os).unwrap();
         assert_eq!(read(&cache, KEY), None);
         assert_eq!(metrics.replica.cache_hits.get(), 1);
+    }
+
+    #[test]
+    fn range_deletion_keeps_other_groups_cached_and_its_own_cacheable() {
+        let (cache, metrics) = cache_over(&disk(), 1 << 20);
+        for key in [b"aaaa1", b"aaaa2", b"aaab1"] {
+            put(&cache, key, vec![1]).unwrap();
+            read(&cache, key).unwrap();
+        }
+        let range = (Keyspace::Objects, "aaaa1".into(), "aaaa2".into());
+        cache.commit_with_range_deletes(&[range], Batch::new(), Durability::Os).unwrap();
+        assert_eq!(read(&cache, b"aaaa1"), None);
+        for (key, hits) in [(b"aaab1", 1), (b"aaaa2", 1), (b"aaaa2", 2)] {
+            read(&cache, key).unwrap();
+            assert_eq!(metrics.replica.cache_hits.get(), hits);
+        }
     }
 
     #[test]

@@ -173,10 +173,15 @@ impl RocksStorage {
 impl RocksStorage {
     /// Writes a batch, polling during write stalls. RocksDB's own stall blocks the head of the writer queue, which
     /// deadlocks with its recovery from a full disk.
-    fn write_with_stall_retry(&self, batch: &Batch, options: &WriteOptions) -> Result<(), StorageError> {
+    fn write_with_stall_retry(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: &Batch,
+        options: &WriteOptions,
+    ) -> Result<(), StorageError> {
         let mut stall = Stall::default();
         loop {
-            match self.db.write_opt(self.to_write_batch(batch)?, options) {
+            match self.db.write_opt(self.to_write_batch(ranges, batch)?, options) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Incomplete && stall.should_retry() => {
                     std::thread::sleep(STALL_STEP);
@@ -187,15 +192,18 @@ impl RocksStorage {
                     );
                 }
                 Err(error) => {
-                    let retry = || Ok(self.db.write_opt(self.to_write_batch(batch)?, options));
+                    let retry = || Ok(self.db.write_opt(self.to_write_batch(ranges, batch)?, options));
                     return self.retry_when_space_is_free(error, retry);
                 }
             }
         }
     }
 
-    fn to_write_batch(&self, batch: &Batch) -> Result<WriteBatch, StorageError> {
+    fn to_write_batch(&self, ranges: &[(Keyspace, Bytes, Bytes)], batch: &Batch) -> Result<WriteBatch, StorageError> {
         let mut record = WriteBatch::with_capacity_bytes(record_size(batch));
+        for (keyspace, from, to) in ranges {
+            record.delete_range_cf(self.family(*keyspace)?, from, to);
+        }
         // Finding a column family compares names, so each is looked up once.
         let mut families: [Option<&ColumnFamily>; _] = [None; Keyspace::ALL.len()];
         for change in batch.changes() {
@@ -264,18 +272,30 @@ impl Storage for RocksStorage {
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
+        self.commit_with_range_deletes(&[], batch, durability)
+    }
+
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
         self.writable()?;
-        if batch.is_empty() {
+        // An inverted range would stop RocksDB's writes.
+        let ranges: Vec<_> = ranges.iter().filter(|(_, from, to)| from < to).cloned().collect();
+        let changes = ranges.len() + batch.changes().len();
+        if changes == 0 {
             return if durability == Durability::Flush { self.flush() } else { Ok(Committed::default()) };
         }
         self.sample_deletions(&batch)?;
         if durability == Durability::Os {
-            self.write_with_stall_retry(&batch, &self.write)?;
+            self.write_with_stall_retry(&ranges, &batch, &self.write)?;
             return Ok(Committed::default());
         }
         // Each change takes a sequence number, so this batch ends at `covered`, or later with concurrent commits.
-        let covered = self.db.latest_sequence_number() + u64::try_from(batch.changes().len()).unwrap_or(0);
-        self.write_with_stall_retry(&batch, &self.write_sync)?;
+        let covered = self.db.latest_sequence_number() + u64::try_from(changes).unwrap_or(0);
+        self.write_with_stall_retry(&ranges, &batch, &self.write_sync)?;
         self.mark_synced(covered);
         Ok(Committed::default())
     }

@@ -285,3 +285,18 @@ fn unsynced_commits_are_eventually_written_back() {
     disk.crash(&Entropy::seeded(1));
     assert!(committed_prefix(&disk.open().unwrap()) >= 904);
 }
+
+#[test]
+fn range_delete_removes_damaged_entries_without_reading() {
+    let disk = MemoryDisk::new(Arc::new(Entropy::seeded(1)));
+    let storage = disk.open().unwrap();
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Objects, "key", "value");
+    storage.commit(batch, Durability::Flush).unwrap();
+    assert!(disk.damage(Keyspace::Objects, b"key"));
+    disk.set_faults(Faults { read_error: 1.0, ..Faults::default() });
+    let range = (Keyspace::Objects, "a".into(), "z".into());
+    storage.commit_with_range_deletes(&[range], Batch::new(), Durability::Flush).unwrap();
+    disk.set_faults(Faults::default());
+    assert_eq!(storage.get(Keyspace::Objects, b"key"), Ok(None));
+}

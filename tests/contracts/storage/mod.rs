@@ -116,6 +116,8 @@ contract![
     scans_read_a_consistent_snapshot,
     scans_see_whole_batches,
     changes_apply_in_order,
+    range_deletes_are_half_open_and_precede_the_batch,
+    range_deletes_are_atomic_for_readers,
     sums_wrap_around,
     sums_start_from_the_stored_value,
     reopening_keeps_everything,

@@ -352,3 +352,67 @@ pub(crate) fn snapshots_can_be_annotated_listed_and_removed(backend: &dyn Backen
     assert_eq!(get(&*backend.open_copy("a"), Keyspace::Meta, b"key").as_deref(), Some(&b"old"[..]));
     assert_eq!(get(&*storage, Keyspace::Meta, b"key").as_deref(), Some(&b"new"[..]));
 }
+
+pub(crate) fn range_deletes_are_half_open_and_precede_the_batch(backend: &dyn Backend) {
+    let storage = backend.open().unwrap();
+    let all = ["a", "b", "bb", "c", "cz", "d"];
+    for key in all.map(str::as_bytes) {
+        for keyspace in Keyspace::ALL {
+            put(&*storage, keyspace, key, b"old");
+        }
+        storage.get_cached(Keyspace::Objects, key);
+    }
+    let earlier_scan = storage.scan(Keyspace::Objects, Unbounded, Unbounded);
+    let ranges = [
+        (Keyspace::Objects, "b".into(), "d".into()),
+        (Keyspace::Merkle, "".into(), "b".into()),
+        (Keyspace::Index, "d".into(), "a".into()),
+        (Keyspace::Index, "b".into(), "b".into()),
+    ];
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Objects, "c", "new");
+    batch.add(Keyspace::Merkle, "a", 7);
+    storage.commit_with_range_deletes(&ranges, batch, Durability::Flush).unwrap();
+    assert_eq!(earlier_scan.count(), all.len());
+    let hints = (Keyspace::Hints, "a".into(), "d".into());
+    storage.commit_with_range_deletes(&[hints], Batch::new(), Durability::Flush).unwrap();
+    let check = |storage: Box<dyn Storage>| {
+        let values = all.map(|key| storage.get(Keyspace::Objects, key.as_bytes()).unwrap().unwrap_or_default());
+        assert_eq!(values, ["old", "", "", "new", "", "old"]);
+        assert_eq!(keys(&*storage, Keyspace::Objects, Unbounded, Unbounded), [b"a", b"c", b"d"]);
+        assert_eq!(keys(&*storage, Keyspace::Hints, Unbounded, Unbounded), [b"d"]);
+        assert_eq!(keys(&*storage, Keyspace::Index, Unbounded, Unbounded).len(), all.len());
+        assert_eq!(sum(&*storage, b"a"), 7);
+    };
+    check(storage);
+    check(backend.open().unwrap());
+}
+
+pub(crate) fn range_deletes_are_atomic_for_readers(backend: &dyn Backend) {
+    const ROUNDS: u128 = 2500;
+    let key = |n: u128| Bytes::copy_from_slice(&n.to_be_bytes());
+    let storage = backend.open().unwrap();
+    (0..ROUNDS).for_each(|n| put(&*storage, Keyspace::Objects, &key(n), b"value"));
+    let is_cached = |n| matches!(storage.get_cached(Keyspace::Objects, &key(n)), Some(Ok(Some(_))));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for n in 0..ROUNDS {
+                is_cached(n);
+                let mut batch = Batch::new();
+                batch.add(Keyspace::Merkle, "deleted", 1);
+                let range = (Keyspace::Objects, key(n), key(n + 1));
+                storage.commit_with_range_deletes(&[range], batch, Durability::Os).unwrap();
+                assert!(!is_cached(n));
+            }
+        });
+        while !writer.is_finished() {
+            let deleted = sum(&*storage, b"deleted");
+            assert!(deleted == 0 || !is_cached(deleted - 1), "the batch is visible before the deletion");
+            is_cached(deleted);
+            if get(&*storage, Keyspace::Objects, &key(deleted)).is_none() && deleted < ROUNDS {
+                assert!(sum(&*storage, b"deleted") > deleted, "the deletion is visible before the batch");
+            }
+        }
+    });
+    assert_eq!(storage.scan(Keyspace::Objects, Unbounded, Unbounded).count(), 0);
+}

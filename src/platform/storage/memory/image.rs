@@ -84,6 +84,17 @@ impl Image {
         Ok(value.clone())
     }
 
+    /// Returns a batch that deletes every key in the half-open `ranges`, including the corrupt ones.
+    pub(super) fn deletions(&self, ranges: &[(Keyspace, Bytes, Bytes)]) -> Batch {
+        let mut batch = Batch::new();
+        for (keyspace, from, to) in ranges.iter().filter(|(_, from, to)| from < to) {
+            for (key, _) in self.entries(*keyspace).range::<Bytes, _>(from..to) {
+                batch.delete(*keyspace, key.clone());
+            }
+        }
+        batch
+    }
+
     pub(super) fn apply(&mut self, event: &Event) {
         match event {
             Event::Damage(keyspace, key) => {

@@ -17,6 +17,10 @@ const MAX_PENDING_COMPACTION_BYTES: usize = 256 << 30;
 /// preallocated end of the previous WAL. The `rocksdb` crate has no setters for these.
 const SHORT_SYNCS: &str = "strict_bytes_per_sync=true;allow_fallocate=false";
 
+/// Flushes a memtable that has this many range deletions, because the first read after each one sorts them all again. A
+/// much lower limit would fill level 0 with small files and stall writes.
+const FEW_RANGE_DELETIONS: &str = "memtable_max_range_deletions=1000";
+
 pub(super) fn db_options(options: &RocksOptions) -> Options {
     let mut db = Options::default().get_options_from_string(SHORT_SYNCS).expect("RocksDB knows these options");
     db.create_if_missing(true);
@@ -109,7 +113,8 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     // Filters stay whole and pinned, at 10 bits per key: RocksDB ignores a corrupt filter, but a corrupt filter
     // partition makes its whole file unreadable.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-    let mut family = Options::default();
+    let mut family =
+        Options::default().get_options_from_string(FEW_RANGE_DELETIONS).expect("RocksDB knows this option");
     family.set_write_buffer_size(options.write_buffers / 4);
     family.set_max_compaction_bytes(COMPACTION_INPUT);
     family.set_compression_type(DBCompressionType::Lz4);
