@@ -6,7 +6,8 @@
 //! if they are unchanged and still not owned.
 //!
 //! Cleanup skips the partitions that are moving, and handles one partition and `LIST` keys at a time, with a rest after
-//! each page (see `pacer`). It runs every few seconds while data remains, and otherwise once a minute.
+//! each page (see `pacer`). It runs every few seconds while data remains, and otherwise once a minute, in the
+//! partitions that were written since. It skips the buckets that the node still owns with one seek each.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +23,7 @@ use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{Place, Replica, name_of};
+use crate::dynamo::replica::{BucketFn, Place, Replica, name_of};
 use crate::platform::env::Env;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::layouts::ListDigests;
@@ -38,6 +39,9 @@ const LIST: usize = 500;
 const ROUND: Duration = Duration::from_secs(2);
 /// Interval between rounds when no data awaits cleanup.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The partitions in which a search found nothing to delete, with the live layouts and the change count before it.
+type CleanPartitions = BTreeMap<PartitionId, (RangeInclusive<u64>, u64)>;
 
 struct CleanupWorker {
     env: Env,
@@ -60,6 +64,7 @@ impl CleanupWorker {
     async fn run(self) {
         let (mut changes, mut signal) = (self.layout_manager.changes(), self.worker.run_signal());
         let mut cleared = None;
+        let mut clean = CleanPartitions::new();
         let mut last_scan = self.env.clock.now();
         loop {
             self.worker.wait_if_paused().await;
@@ -76,7 +81,7 @@ impl CleanupWorker {
             if let Some(snapshot) = snapshot {
                 last_scan = self.env.clock.now();
                 let _run = self.worker.begin();
-                match self.round(&snapshot).await {
+                match self.round(&snapshot, &mut clean).await {
                     Ok(()) => cleared = Some(live_range(&snapshot)),
                     Err(reason) => {
                         debug!(why = %reason, "cleanup is incomplete; will retry");
@@ -89,7 +94,10 @@ impl CleanupWorker {
             tokio::select! {
                 biased;
                 () = rescan => {}
-                () = signal.triggered() => cleared = None,
+                () = signal.triggered() => {
+                    cleared = None;
+                    clean.clear();
+                }
                 changed = changes.changed(), if !left => if changed.is_err() { return },
             }
         }
@@ -97,7 +105,7 @@ impl CleanupWorker {
 
     /// Cleans up all partitions with data that is no longer owned. Fails if any must be retried. Stops at a newer
     /// layout, which gets its own round.
-    async fn round(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
+    async fn round(&self, snapshot: &Arc<LayoutSnapshot>, clean: &mut CleanPartitions) -> Result<(), RepairError> {
         if self.replica.snapshot_in_progress() {
             return Err(RepairError::SnapshotInProgress);
         }
@@ -111,12 +119,15 @@ impl CleanupWorker {
             if self.is_superseded(snapshot) {
                 break;
             }
-            if classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref()))
+            let state = (live_range(snapshot), self.replica.change_count(partition));
+            if clean.get(&partition) != Some(&state)
+                && classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref()))
                 && snapshot.chain.is_stable(partition)
             {
                 match self.clean_partition(snapshot, partition).await {
-                    Ok(0) => {}
-                    Ok(deleted) => (partitions, objects) = (partitions + 1, objects + deleted),
+                    Ok(None) => drop(clean.insert(partition, state)),
+                    Ok(Some(0)) => {}
+                    Ok(Some(deleted)) => (partitions, objects) = (partitions + 1, objects + deleted),
                     Err(reason) => kept = Some(reason),
                 }
             }
@@ -131,9 +142,22 @@ impl CleanupWorker {
         self.layout_manager.newest().is_none_or(|newest| newest.version() != snapshot.newest().version())
     }
 
-    async fn clean_partition(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> Result<u64, RepairError> {
-        let (mut after, mut deleted, mut started, mut changed) = (Bytes::new(), 0, false, false);
-        loop {
+    /// Returns the number of objects deleted, or `None` if the partition has none that this node does not own.
+    async fn clean_partition(
+        &self,
+        snapshot: &Arc<LayoutSnapshot>,
+        partition: PartitionId,
+    ) -> Result<Option<u64>, RepairError> {
+        let layouts = Arc::clone(snapshot);
+        let is_unowned: BucketFn<bool> = Arc::new(move |bucket| layouts.view().may_delete(partition, Some(bucket)));
+        let mut next = self.replica.skip_to_bucket(partition, Bytes::new(), &is_unowned).await?;
+        if next.is_none() {
+            return Ok(None);
+        }
+        let mut deleted = 0;
+        let mut started = false;
+        let mut changed = false;
+        while let Some(after) = next {
             let began = self.env.clock.now();
             let page = self.replica.digests(partition, after.clone(), Bytes::new(), LIST).await?;
             let is_empty = page.entries.is_empty();
@@ -161,13 +185,13 @@ impl CleanupWorker {
             if !is_empty {
                 self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
             }
-            match page.next {
-                Some(_) if self.is_superseded(snapshot) => return Ok(deleted),
-                Some(next) => after = next,
-                None if changed => return Err(RepairError::ChangedDuringCleanup),
-                None => return Ok(deleted),
-            }
+            next = match page.next {
+                Some(_) if self.is_superseded(snapshot) => return Ok(Some(deleted)),
+                Some(last) => self.replica.skip_to_bucket(partition, last, &is_unowned).await?,
+                None => None,
+            };
         }
+        if changed { Err(RepairError::ChangedDuringCleanup) } else { Ok(Some(deleted)) }
     }
 
     /// Ensures that the current replicas have these objects, and returns those that are safe to delete. Unreadable

@@ -2,7 +2,7 @@
 //!
 //! It covers all partitions, owned or not, because expired data needs no handoff.
 //!
-//! Each partition is checked about once a minute, in chunks of 1,024 index entries with a rest after each (see
+//! Each partition is checked about once a minute, in chunks of 256 expired objects with a rest after each (see
 //! `pacer`).
 
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Expiry {
         let (mut after, mut dropped) = (Bytes::new(), 0);
         loop {
             let began = self.env.clock.now();
-            let (some, next) = self.replica.expire(partition, after).await?;
+            let (some, next) = self.replica.expire_counted(partition, after).await?;
             dropped += some;
             if some > 0 || next.is_some() {
                 worker.rest(Priority::High, self.env.clock.now().since(began)).await;

@@ -1,7 +1,7 @@
 //! The tombstone GC worker: coordinates the rounds that remove tombstones from all replicas (see `collect`).
 //!
 //! For each bucket and partition, the first live replica coordinates; buckets in other regions have other replicas.
-//! After new deletes it scans the index for tombstones older than the grace period (`linger`, and at least the
+//! After new deletes it reads the due index for tombstones older than the grace period (`linger`, and at least the
 //! idempotency window, because request IDs are removed with the object). It then takes all replicas through mark,
 //! drain, seal and drop. Keys that differ between replicas wait for anti-entropy.
 //!
@@ -12,7 +12,7 @@
 //! replica finishes or discards its sealed rounds, because transfers wait for them.
 //!
 //! Limits: four partitions at a time, one round in each, and 256 keys or a few MiB per round. A partition is rescanned
-//! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 1,024 index entries, 64
+//! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 64
 //! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
 
 mod backlog;
@@ -345,15 +345,23 @@ impl Reaper {
             gc_coordinator(&scan_layout, partition, Some(bucket), |store| store == me || up.is_up(store)) == Some(me)
         });
         // Tolerate one unused entry per other replica, since their next writes would add it back. With a replica down
-        // no round can finish, so only count tombstones and skip the pruning reads.
+        // no round can finish, so skip the pruning reads.
         let few = all_up.then(|| UNUSED.max(owners.len().saturating_sub(1)));
-        let (mut after, mut stopped) = (Bytes::new(), None);
+        let counted = replica.count_tombstones(partition, before, &*mine);
+        if counted.ripe > 0 {
+            // Read no tombstone while no round can start.
+            *waits = GcBacklog { deletions: counted.total, ripe: counted.ripe, held_up: None };
+            self.all_up(snapshot, &holders_of_hints(snapshot, partition))?;
+            self.check_no_stray_copies(snapshot, partition).await?;
+            *waits = GcBacklog::default();
+        }
+        let mut after = Bytes::new();
         replica.begin_gc_scan(partition);
         loop {
             let (mut listed, mut next, mut bytes) = (Vec::new(), None, 0);
             while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
                 let (mine, began) = (Arc::clone(&mine), env.clock.now());
-                let found = replica.deletions(partition, after.clone(), before, few, mine).await?;
+                let found = replica.counted_deletions(partition, after.clone(), before, few, mine).await?;
                 let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
                 bytes += some;
                 if others {
@@ -371,24 +379,19 @@ impl Reaper {
                     None => break,
                 }
             }
-            if stopped.is_none() && (!listed.is_empty() || replica.still_filters_dots(partition)) {
+            // A key that was written between two chunks can be in both.
+            listed.sort_by(|one: &GcCandidate, other| one.stored.cmp(&other.stored));
+            listed.dedup_by(|one, other| one.stored == other.stored);
+            if !listed.is_empty() || replica.still_filters_dots(partition) {
                 for some in chunks(listed) {
-                    match self.run_round(snapshot, layout, partition, some).await {
-                        Ok(gone) => {
-                            waits.deletions = waits.deletions.saturating_sub(gone);
-                            waits.ripe = waits.ripe.saturating_sub(gone);
-                            *collected += gone;
-                        }
-                        // Keep scanning, so that the backlog count is complete.
-                        Err(reason) => stopped = Some(reason),
-                    }
-                    if stopped.is_some() {
-                        break;
-                    }
+                    let gone = self.run_round(snapshot, layout, partition, some).await?;
+                    waits.deletions = waits.deletions.saturating_sub(gone);
+                    waits.ripe = waits.ripe.saturating_sub(gone);
+                    *collected += gone;
                 }
             }
             if next.is_none() {
-                return stopped.map_or(Ok(()), Err);
+                return Ok(());
             }
         }
     }

@@ -1,12 +1,12 @@
 //! The worker that deletes old generations of purged or deleted buckets, and moves objects to the right Merkle tree
 //! after a bucket's N changes.
 //!
-//! Neither is urgent: old generations are never read and writes to them are rejected, and a write reclassifies its own
-//! bucket. The worker deletes 256 objects at a time and rests after each chunk (see `pacer`).
+//! Deleting is not urgent, because old generations are never read and writes to them are rejected. A move suspends its
+//! partition's anti-entropy, so it comes first. Both work in steps of a few thousand keys, with rests (see `pacer`).
 //!
 //! It starts once this node has acknowledged the layout, so no write under an older one is in flight. Reads do not
 //! delay that, but check the newest layout before read repair. Progress is stored as one entry per finished bucket, so
-//! a restart repeats the current bucket.
+//! a restart continues with what is left of the current one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
@@ -20,7 +20,7 @@ use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::replica::StrandedKeys;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{PurgeCursor, Replica, ReplicaError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, StorageError};
@@ -29,7 +29,7 @@ use crate::protocol::types::Bucket;
 
 const PREFIX: &[u8] = b"purged/";
 const END: &[u8] = b"purged0";
-/// Retry delay when a storage queue is full, and initial backoff after a failed round.
+/// Delay between polls of a running snapshot, and initial backoff after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -84,11 +84,12 @@ impl Purger {
             }
             again = RETRY_DELAY;
             tokio::select! {
-                biased;
-                changed = changes.changed() => if changed.is_err() { return },
-                // A manual run forces a recheck.
-                () = signal.triggered() => self.completed_layout = 0,
-            }
+                            biased;
+                            changed = changes.changed() => if changed.is_err() { return },
+                            () = self.replica.wait_for_moving_bucket() => {}
+            // A manual run forces a recheck.
+                            () = signal.triggered() => self.completed_layout = 0,
+                        }
         }
     }
 
@@ -112,7 +113,9 @@ impl Purger {
         let classes = Arc::new(classes);
         let mut elsewhere = BTreeSet::new();
         for partition in layout.grid().partitions().filter(|_| !classes.is_empty()) {
-            let hung = self.retry_if_overloaded(|| self.replica.misclassified_buckets(partition, Arc::clone(&classes)));
+            let hung = self
+                .replica
+                .retry_if_overloaded(|| self.replica.misclassified_buckets(partition, Arc::clone(&classes)));
             elsewhere.extend(hung.await?.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
         }
         let is_due = |(bucket, wanted): &(Bucket, PurgeState)| {
@@ -122,6 +125,7 @@ impl Purger {
     }
 
     async fn round(&mut self) -> Result<(), ReplicaError> {
+        self.finish_moves().await?;
         let Some(snapshot) = self.layout_manager.snapshot() else { return Ok(()) };
         let layout = snapshot.newest();
         if snapshot.view().own().ack < layout.version() || self.completed_layout == layout.version() {
@@ -131,13 +135,23 @@ impl Purger {
         let left = &self.metrics.replica.purging;
         left.set(i64::try_from(due.len()).unwrap_or(i64::MAX));
         let (_run, total) = ((!due.is_empty()).then(|| self.worker.begin()), due.len() as u64);
+        for (bucket, (generation, class)) in &due {
+            // An old generation is cheaper to delete than to move.
+            let earlier = self.done.get(bucket).map_or(layout.spec().default_bucket.generation, |done| done.0);
+            if earlier == *generation {
+                self.begin_moves(layout, bucket, *class).await?;
+            }
+        }
+        self.finish_moves().await?;
         for (done, (bucket, wanted)) in (0..).zip(due) {
             self.worker.progress(done, total);
-            let mut dropped = self.purge_bucket(layout, &bucket, wanted).await?;
+            let mut dropped = self.purge_bucket(layout, &bucket, wanted.0).await?;
             // A deleted bucket no longer says whether it had transactions.
             if wanted.0 > 1 || layout.settings(&bucket).has_transactions() {
-                dropped += self.purge_bucket(layout, &bucket.hidden(), wanted).await?;
+                dropped += self.purge_bucket(layout, &bucket.hidden(), wanted.0).await?;
             }
+            self.begin_moves(layout, &bucket, wanted.1).await?;
+            self.finish_moves().await?;
             let key = Bytes::from([PREFIX, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
             self.replica.persist_meta(vec![(key, value.into())]).await?;
@@ -151,12 +165,7 @@ impl Purger {
         Ok(())
     }
 
-    async fn purge_bucket(
-        &self,
-        layout: &Layout,
-        bucket: &Bucket,
-        (generation, class): PurgeState,
-    ) -> Result<u64, ReplicaError> {
+    async fn purge_bucket(&self, layout: &Layout, bucket: &Bucket, generation: u64) -> Result<u64, ReplicaError> {
         let mut dropped = 0;
         for partition in layout.grid().partitions() {
             self.worker.wait_if_paused().await;
@@ -165,39 +174,50 @@ impl Purger {
             }
             if bucket.parent().is_none() {
                 let stranded = StrandedKeys(&self.replica);
-                self.retry_if_overloaded(|| stranded.keep_partition(partition, bucket, layout.settings(bucket)))
+                self.replica
+                    .retry_if_overloaded(|| stranded.keep_partition(partition, bucket, layout.settings(bucket)))
                     .await?;
             }
-            loop {
+            let mut next = Some(PurgeCursor::default());
+            while let Some(cursor) = next {
                 let began = self.env.clock.now();
-                let (some, all) =
-                    self.retry_if_overloaded(|| self.replica.drop_before(partition, bucket, generation)).await?;
+                let step = || self.replica.purge(partition, bucket, generation, cursor.clone());
+                let some;
+                (some, next) = self.replica.retry_if_overloaded(step).await?;
                 dropped += some;
                 self.metrics.replica.purged.inc_by(some);
                 if some > 0 {
-                    self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
+                    self.worker.rest_or_pause(Priority::Low, self.env.clock.now().since(began)).await;
+                    self.finish_moves().await?;
                 }
-                if all {
-                    break;
-                }
-            }
-            if bucket.parent().is_none() || layout.settings(bucket).has_transactions() {
-                self.retry_if_overloaded(|| self.replica.reclassify(partition, bucket, class)).await?;
             }
         }
         Ok(dropped)
     }
 
-    /// Retries `job` while the storage queue is full.
-    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
-        &self,
-        job: impl Fn() -> F,
-    ) -> Result<T, ReplicaError> {
-        loop {
-            match job().await {
-                Err(ReplicaError::Overloaded) => self.env.clock.sleep(RETRY_DELAY).await,
-                done => return done,
+    /// Moves a bucket to the Merkle tree of `class` where it has few keys, and marks it as moving elsewhere.
+    async fn begin_moves(&self, layout: &Layout, bucket: &Bucket, class: u16) -> Result<(), ReplicaError> {
+        let hidden = layout.settings(bucket).has_transactions().then(|| bucket.hidden());
+        for bucket in [bucket].into_iter().chain(&hidden) {
+            for partition in layout.grid().partitions() {
+                self.replica
+                    .retry_if_overloaded(|| self.replica.begin_reclassification(partition, bucket, class))
+                    .await?;
             }
         }
+        Ok(())
+    }
+
+    /// Moves each bucket that is marked as moving to its Merkle tree in the newest layout.
+    async fn finish_moves(&self) -> Result<(), ReplicaError> {
+        let rest = |worked| self.worker.rest_or_pause(Priority::High, worked);
+        while let Some((partition, bucket)) = self.replica.next_moving_bucket()
+            && let Some(layout) = self.layout_manager.newest()
+        {
+            self.worker.wait_if_paused().await;
+            let class = layout.class_of(layout.settings(&bucket));
+            self.replica.retry_if_overloaded(|| self.replica.reclassify_paced(partition, &bucket, class, rest)).await?;
+        }
+        Ok(())
     }
 }

@@ -9,11 +9,13 @@
 //! (`Ask::Settle`). An acknowledgement must not count after its data was lost (model: `tests/models/replica_recovery.rs`).
 //!
 //! Each source is copied once per resync, since later writes arrive by normal replication. If the partition is flagged
-//! unsynced again, all sources are copied again.
+//! unsynced again, all sources are copied again. Otherwise a copy resumes after its last page, also after a restart.
+//! Sources leave out the objects that this node already has.
 //!
-//! Limits: one 1 MiB page and 64 merges in flight per source, and retries every 250 ms to 5 s. Request deadlines bound
+//! Limits: one 1 MiB page in flight per source, and retries every 250 ms to 5 s. Request deadlines bound
 //! the wait for open quorums.
 
+mod cursors;
 mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,19 +24,19 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 
+use self::cursors::Cursors;
 use super::error::RepairError;
 use super::failures::Failures;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Replica, ReplicaError, name_of};
+use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Quarantined, Replica, ReplicaError, name_of};
 use crate::platform::env::{Env, bugs};
 use crate::platform::transport::messages::{
-    BarrierRequest, CopyStatus, Fetch, Page, Read, RefusalCode, ReplyBody, RequestBody, Target,
+    BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, ReplyBody, RequestBody, Target,
 };
 use crate::protocol::causality::{Object, decode_object, encode_object};
 use crate::protocol::gc::Epoch;
@@ -46,9 +48,6 @@ use crate::protocol::types::{Bucket, Incarnation, Key, ObjectId, PartitionId, St
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
-/// Maximum merges in flight per source.
-const MERGES: usize = 64;
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -346,7 +345,8 @@ impl RecoveryWorker {
                 return Err(RepairError::RolledBack);
             }
         }
-        let results = join_all(missing.iter().map(|store| self.copy(partition, *store))).await;
+        let cursors = Cursors::load(&self.replica, partition, resync_token, &live).await?;
+        let results = join_all(missing.iter().map(|store| self.copy(partition, *store, &cursors))).await;
         let mut failed = None;
         for (result, store) in results.into_iter().zip(missing) {
             match result {
@@ -379,7 +379,10 @@ impl RecoveryWorker {
 
     /// Fetches one page of a partition from a replica, starting after key `after`.
     async fn page(&self, partition: PartitionId, from: StoreId, after: Bytes) -> Result<Page, RepairError> {
-        let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held: Bytes::new() };
+        // The local copy may be unreadable.
+        let inventory = self.replica.inventory(partition, after.clone(), PAGE as usize).await;
+        let held = inventory.map(|(inventory, _)| inventory.encode()).unwrap_or_default();
+        let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held };
         let version = self.newest()?.version();
         match self.peers.call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT).await.map(|reply| reply.tell) {
             Ok(Some(ReplyBody::Page(page))) => Ok(page),
@@ -390,8 +393,9 @@ impl RecoveryWorker {
     }
 
     /// Merges a replica's whole copy of a partition, even if that copy is unsynced.
-    async fn copy(&self, partition: PartitionId, from: StoreId) -> Result<(), RepairError> {
-        let mut after = Bytes::new();
+    async fn copy(&self, partition: PartitionId, from: StoreId, cursors: &Cursors<'_>) -> Result<(), RepairError> {
+        let mut after = cursors.of(from);
+        let mut has_skipped = false;
         loop {
             // Register as in flight, which delays acknowledging newer layouts.
             let _guard = self.layout_manager.in_flight().take();
@@ -406,32 +410,15 @@ impl RecoveryWorker {
             if page.epoch < self.replica.sealed(partition).0 {
                 return Err(self.peer_error(from, RepairError::SourceMissedGcRound));
             }
-            let epoch = Epoch(page.epoch);
-            let merges = page.entries.into_iter().map(|entry| self.merge_with_retry(entry.target, entry.record, epoch));
-            let mut merging = futures_util::stream::iter(merges).buffer_unordered(MERGES);
-            while let Some(merged) = merging.next().await {
-                // Quarantined keys are recovered separately.
-                if let Err(error) = merged
-                    && error != ReplicaError::Damaged
-                {
-                    return Err(error.into());
-                }
+            let requests =
+                merge_requests(&self.newest()?, self.window, page.entries, Epoch(page.epoch), MergeCause::Anew)?;
+            // Quarantined keys are recovered separately. A restart forgets them, so the cursor must not pass one.
+            has_skipped |= self.replica.merge_many(&requests).await? != Quarantined(0);
+            let Some(next) = page.next else { return Ok(()) };
+            if !has_skipped {
+                cursors.advance(from, &next).await?;
             }
-            drop(merging);
-            match page.next {
-                Some(next) => after = next,
-                None => return Ok(()),
-            }
-        }
-    }
-
-    /// Merges a record, retrying while the storage queue is full.
-    async fn merge_with_retry(&self, target: Target, record: Bytes, epoch: Epoch) -> Result<(), ReplicaError> {
-        loop {
-            match self.merge(target.clone(), record.clone(), epoch, MergeCause::Anew).await {
-                Err(ReplicaError::Overloaded) => self.env.clock.sleep(OVERLOAD_BACKOFF).await,
-                merged => return merged,
-            }
+            after = next;
         }
     }
 
@@ -553,19 +540,36 @@ pub(super) async fn merge_into(
     (record, epoch): (Bytes, Epoch),
     cause: MergeCause,
 ) -> Result<(), ReplicaError> {
-    let bad = |what: String| ReplicaError::Malformed(what);
-    let bucket = Bucket::or_hidden(&target.bucket).map_err(|error| bad(error.to_string()))?;
-    let key = Key::new(target.key).map_err(|error| bad(error.to_string()))?;
-    let id = ObjectId::new(bucket, key);
-    let settings = layout.settings(&id.bucket);
-    let place = Place::of(layout.grid(), &id, target.generation);
-    let rules = settings.kind().merge_rules(window);
-    if target.generation < settings.generation {
-        // The bucket was purged or deleted since this was written.
-        return Ok(());
+    for request in merge_requests(layout, window, vec![PageEntry { target, record }], epoch, cause)? {
+        replica.merge(request).await?;
     }
-    let class = layout.class_of(settings);
-    replica.merge(MergeRequest { place, record, rules, class, flush: false, cause, epoch }).await.map(|_| ())
+    Ok(())
+}
+
+/// Builds the requests that merge records read under `epoch`. Leaves out those of purged or deleted buckets.
+pub(super) fn merge_requests(
+    layout: &Layout,
+    window: Duration,
+    entries: Vec<PageEntry>,
+    epoch: Epoch,
+    cause: MergeCause,
+) -> Result<Vec<MergeRequest>, ReplicaError> {
+    let malformed = |error: &dyn std::error::Error| ReplicaError::Malformed(error.to_string());
+    let mut requests = Vec::with_capacity(entries.len());
+    for same_bucket in entries.chunk_by(|one, next| one.target.bucket == next.target.bucket) {
+        let bucket = Bucket::or_hidden(&same_bucket[0].target.bucket).map_err(|error| malformed(&error))?;
+        let settings = layout.settings(&bucket);
+        let rules = settings.kind().merge_rules(window);
+        let class = layout.class_of(settings);
+        for PageEntry { target, record } in same_bucket {
+            let key = Key::new(target.key.clone()).map_err(|error| malformed(&error))?;
+            if target.generation >= settings.generation {
+                let place = Place::of(layout.grid(), &ObjectId::new(bucket.clone(), key), target.generation);
+                requests.push(MergeRequest { place, record: record.clone(), rules, class, flush: false, cause, epoch });
+            }
+        }
+    }
+    Ok(requests)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, Wall};
 
 const REPORT: &[u8] = b"scrub/report";
-/// Delay between polls of a full storage queue or a pending recovery.
+/// Delay between polls of a pending recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a failed pass, and maximum wait for recovery.
 const RETRY: Duration = Duration::from_secs(60);
@@ -313,7 +313,7 @@ impl Scrub {
         let kept = ScrubCheckpoint { report: self.report(), ahead: self.inner.ahead.lock().clone() };
         let value = serde_json::to_vec(&kept).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
         let entry = (Bytes::from_static(REPORT), Bytes::from(value));
-        self.retry_if_overloaded(|| self.inner.replica.persist_meta(vec![entry.clone()])).await
+        self.inner.replica.retry_if_overloaded(|| self.inner.replica.persist_meta(vec![entry.clone()])).await
     }
 
     /// Scrubs a partition. Returns whether it has a range in which even the keys are unreadable.
@@ -334,7 +334,7 @@ impl Scrub {
                 leaves,
                 unknown: some,
                 next,
-            } = self.retry_if_overloaded(|| replica.scrub(partition, after.clone())).await?;
+            } = replica.retry_if_overloaded(|| replica.scrub(partition, after.clone())).await?;
             for (leaf, sum) in leaves {
                 let leaf_sum = sums.entry(leaf).or_default();
                 *leaf_sum = leaf_sum.wrapping_add(sum);
@@ -375,33 +375,22 @@ impl Scrub {
         if gap {
             return Ok(true);
         }
-        let current = self.retry_if_overloaded(|| replica.leaves(partition)).await?;
+        let current = replica.retry_if_overloaded(|| replica.leaves(partition)).await?;
         let suspects = mismatched_leaves(&current, &sums, &unknown);
         if suspects.is_empty() {
             return Ok(false);
         }
-        let mismatched = self.retry_if_overloaded(|| replica.recompute(partition, suspects.clone())).await?;
+        let rest = |worked| worker.rest_or_pause(Priority::Low, worked);
+        let mismatched =
+            replica.retry_if_overloaded(|| replica.recompute_paced(partition, suspects.clone(), rest)).await?;
         metrics.scrub.leaves.inc_by(mismatched);
         self.lock().leaves += mismatched;
         Ok(false)
     }
-
-    /// Retries `job` while the storage queue is full.
-    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
-        &self,
-        job: impl Fn() -> F,
-    ) -> Result<T, ReplicaError> {
-        loop {
-            match job().await {
-                Err(ReplicaError::Overloaded) => self.inner.env.clock.sleep(POLL_INTERVAL).await,
-                done => return done,
-            }
-        }
-    }
 }
 
-/// Returns the Merkle leaves that differ from the scanned sums. Concurrent writes cause false positives, so the storage
-/// thread rechecks them.
+/// Returns the Merkle leaves that differ from the scanned sums. Concurrent writes cause false positives, so the replica
+/// rechecks them.
 fn mismatched_leaves(current: &Leaves, sums: &Leaves, unknown: &BTreeSet<u8>) -> BTreeSet<Bytes> {
     let sum_of = |leaves: &Leaves, leaf: &Bytes| leaves.get(leaf).copied().unwrap_or_default();
     let all = current.keys().chain(sums.keys());

@@ -7,13 +7,13 @@
 //! ([`View::may_claim`](crate::protocol::ring::View)).
 //!
 //! Each page carries the source's sealed GC epoch. A node that detects its own rollback from it discards its copy
-//! first, because importing the GC state would hide the rollback. Pages are checksummed in transit, and records go
-//! through the normal merge path.
+//! first, because importing the GC state would hide the rollback. Pages are checksummed in transit, and records are
+//! merged in bulk, with the checks of any other merge.
 //!
 //! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
 //! transfers; each persists progress together with the data merged before it.
 //!
-//! Limits: four transfers at a time, each with one 1 MiB page and 64 merges in flight, and a shared byte rate. A
+//! Limits: four transfers at a time, each with one 1 MiB page in flight, and a shared byte rate. A
 //! transfer rests after each page (see `pacer`). A failed transfer waits for the next round, and low disk space ends
 //! the round. Degraded sources are read last.
 
@@ -29,11 +29,11 @@ use tracing::{debug, info};
 use super::failures::Failures;
 use super::pacer::Priority;
 use super::rate::RateLimiter;
-use super::recovery::merge_into;
+use super::recovery::merge_requests;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
+use crate::dynamo::replica::{MergeCause, Quarantined, Replica, ReplicaError};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
@@ -47,8 +47,6 @@ use crate::protocol::types::{Mono, PartitionId, StoreId};
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
 const MAX_CONCURRENT_TRANSFERS: usize = 4;
-/// Maximum merges in flight per transfer.
-const MERGES: usize = 64;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 /// Maximum interval between rounds while transfers remain.
 const ROUND: Duration = Duration::from_millis(500);
@@ -427,28 +425,12 @@ impl Transfers {
     }
 
     async fn merge_all(&self, entries: Vec<PageEntry>, epoch: Epoch) -> Result<(), ReplicaError> {
-        let Inner { replica, layout_manager, window, env, .. } = &*self.inner;
+        let Inner { replica, layout_manager, window, .. } = &*self.inner;
         let layout =
             layout_manager.newest().ok_or_else(|| ReplicaError::Malformed("this node is not in a cluster".into()))?;
-        let merges = entries.into_iter().map(|PageEntry { target, record }| {
-            let layout = layout.clone();
-            async move {
-                loop {
-                    let (target, record) = (target.clone(), record.clone());
-                    match merge_into(replica, &layout, *window, target, (record, epoch), MergeCause::Repair).await {
-                        // Yield to client requests.
-                        Err(ReplicaError::Overloaded) => env.clock.sleep(OVERLOAD_BACKOFF).await,
-                        merged => return merged,
-                    }
-                }
-            }
-        });
-        let mut merging = futures_util::stream::iter(merges).buffer_unordered(MERGES);
-        while let Some(merged) = merging.next().await {
-            // A quarantined key fails the page too; it is retried after recovery.
-            merged?;
-        }
-        Ok(())
+        let requests = merge_requests(&layout, *window, entries, epoch, MergeCause::Repair)?;
+        // A quarantined key fails the page too; it is retried after recovery.
+        if replica.merge_many(&requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
     }
 
     /// Loads a transfer's resume key and the layout version it is for.

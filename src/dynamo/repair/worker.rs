@@ -201,6 +201,12 @@ impl Worker {
         self.inner.pacer.rest(priority, worked).await;
     }
 
+    /// Like [`Worker::rest`], but also waits while the worker is paused.
+    pub(super) async fn rest_or_pause(&self, priority: Priority, worked: Duration) {
+        self.rest(priority, worked).await;
+        self.wait_if_paused().await;
+    }
+
     /// Like [`Worker::rest`], but returns the time to sleep, for a caller that must release a lock first.
     pub(super) fn rest_due(&self, priority: Priority, worked: Duration) -> Option<Duration> {
         self.inner.pacer.charge(priority, worked)

@@ -2,10 +2,11 @@
 //! each run (I-CONVERGE); scrub does the same incrementally.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 
+use super::census::{ROWS, audit_rows};
 use super::class::{bucket_prefix_of, load_classes};
 use super::index::{index_digest, is_entry_of};
 use super::place::{Place, leaf_key, name_of};
@@ -23,7 +24,7 @@ pub struct Audit {
     pub wrong: Vec<String>,
 }
 
-/// Reads the whole store and checks the index and Merkle leaves against the records.
+/// Reads the whole store and checks the index, Merkle leaves and census against the records.
 pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     let mut audit = Audit::default();
     let classes = load_classes(storage)?;
@@ -56,7 +57,7 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     audit
         .wrong
         .extend(index.keys().map(|stored| format!("{}: an index entry without a record", stored.escape_ascii())));
-    for entry in storage.scan(Keyspace::Merkle, Unbounded, Unbounded) {
+    for entry in storage.scan(Keyspace::Merkle, Unbounded, Excluded(ROWS)) {
         let (leaf, sum) = entry?;
         let sum = sum.as_ref().try_into().map_or(0, u128::from_le_bytes);
         if leaves.remove(&leaf).unwrap_or_default() != sum {
@@ -65,5 +66,6 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     }
     let missing = leaves.iter().filter(|(_, sum)| **sum != 0);
     audit.wrong.extend(missing.map(|(leaf, _)| format!("leaf {}: missing", leaf.escape_ascii())));
+    audit.wrong.extend(audit_rows(storage, &audit.records)?);
     Ok(audit)
 }

@@ -2,29 +2,34 @@
 //!
 //! A placement class identifies the replica positions that store a bucket, and anti-entropy compares one tree per
 //! class. Changing a bucket's N changes its class, so its objects must move between trees. The move is atomic per
-//! partition, and happens with the first write under the new class or at a background worker's request. The recorded
-//! class therefore always matches the stored leaves.
+//! partition, so the recorded class always matches the stored leaves. The first write under the new class moves a few
+//! keys itself. More are left to a background worker, and the partition is not compared until it has summed them.
 //!
 //! Class 0, the cluster default, is not recorded, so there is at most one entry per configured bucket and partition.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
-use super::index::index_digest;
-use super::place::{Place, leaf_key, name_of};
+use super::derived::Changes;
+use super::leaves::{Element, LeafSums, no_rest};
+use super::place::{bucket_of, leaf_key};
+use super::scan::{Chunk, Span};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::merkle::leaf_element;
 use crate::protocol::ring::Grid;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, PartitionId};
 
 const PREFIX: &[u8] = b"merkle/class/";
 const END: &[u8] = b"merkle/class0";
+/// Number of keys from which a move is left to the background worker.
+const MAX_KEYS_MOVED_AT_ONCE: usize = 64;
 
 /// Returns the partition and bucket prefix of a storage key.
 pub(super) fn bucket_prefix_of(stored: &Bytes) -> Bytes {
@@ -52,62 +57,53 @@ pub(super) fn load_classes(storage: &dyn Storage) -> Result<BTreeMap<Bytes, u16>
 
 /// The placement class of each bucket prefix.
 #[derive(Debug, Default)]
-pub(super) struct Classes(Mutex<BTreeMap<Bytes, u16>>);
+pub(super) struct Classes {
+    recorded: Mutex<BTreeMap<Bytes, u16>>,
+    /// The bucket prefixes that wait for the background worker.
+    moving: Mutex<BTreeSet<Bytes>>,
+    move_needed: Arc<Notify>,
+}
 
 impl Classes {
-    pub(super) const fn new(recorded: BTreeMap<Bytes, u16>) -> Self {
-        Self(Mutex::new(recorded))
-    }
-
-    /// Returns whether all buckets use the default class.
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+    pub(super) fn new(recorded: BTreeMap<Bytes, u16>, move_needed: Arc<Notify>) -> Self {
+        Self { recorded: Mutex::new(recorded), moving: Mutex::default(), move_needed }
     }
 
     /// Returns the placement class of a bucket prefix.
     pub(super) fn of(&self, front: &Bytes) -> u16 {
-        self.0.lock().get(front).copied().unwrap_or(0)
+        self.recorded.lock().get(front).copied().unwrap_or(0)
     }
 
     /// Returns the placement classes that may be in use in a partition.
     pub(super) fn in_partition(&self, partition: PartitionId) -> BTreeSet<u16> {
         let front = partition.0.to_be_bytes();
-        let recorded = self.0.lock();
+        let recorded = self.recorded.lock();
         let others = recorded.range(Bytes::copy_from_slice(&front)..).take_while(|(key, _)| key.starts_with(&front));
         others.map(|(_, class)| *class).chain([0]).collect()
     }
 
-    /// Adds to `batch` the changes that move a bucket prefix to the Merkle tree of `class`. Does nothing if the index
-    /// is unreadable.
-    pub(super) fn reclassify(&self, storage: &dyn Storage, grid: Grid, front: &Bytes, class: u16, batch: &mut Batch) {
+    /// Returns whether a bucket of the partition is known to be in the wrong Merkle tree.
+    pub(super) fn is_moving(&self, partition: PartitionId) -> bool {
+        let front = partition.0.to_be_bytes();
+        self.moving.lock().range(Bytes::copy_from_slice(&front)..).next().is_some_and(|key| key.starts_with(&front))
+    }
+
+    /// Adds to `batch` the changes that move a bucket, whose leaves are `sums`, to the Merkle tree of `class`.
+    fn switch(&self, bucket: &Span, sums: &LeafSums, class: u16, batch: &mut Batch) {
+        let front = &bucket.after;
         let before = self.of(front);
-        if before == class {
-            return;
-        }
-        let mut sums: BTreeMap<(u32, u8), u128> = BTreeMap::new();
-        let end = prefix_end(front);
-        let to = end.as_deref().map_or(Unbounded, Excluded);
-        for entry in storage.scan(Keyspace::Index, Included(front), to) {
-            let Ok((stored, entry)) = entry else { return };
-            if let (Some((digest, hour)), Some((id, generation))) = (index_digest(&entry), name_of(&stored)) {
-                let leaf = Place::of(grid, &id, generation).leaf;
-                let sum = sums.entry((hour, leaf)).or_default();
-                *sum = sum.wrapping_add(leaf_element(&stored, &digest));
-            }
-        }
-        let partition = front.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-        for ((hour, leaf), sum) in sums {
-            let at = |class| leaf_key(PartitionId(partition), class, hour, leaf);
-            batch.add(Keyspace::Merkle, at(before), sum.wrapping_neg());
-            batch.add(Keyspace::Merkle, at(class), sum);
+        for (_, Element { hour, leaf, value }) in sums.iter() {
+            let at = |class| leaf_key(bucket.partition, class, hour, leaf);
+            batch.add(Keyspace::Merkle, at(before), value.wrapping_neg());
+            batch.add(Keyspace::Merkle, at(class), value);
         }
         let key = [PREFIX, front].concat();
         if class == 0 {
             batch.delete(Keyspace::Meta, key);
-            self.0.lock().remove(front);
+            self.recorded.lock().remove(front);
         } else {
             batch.put(Keyspace::Meta, key, class.to_be_bytes().to_vec());
-            self.0.lock().insert(front.clone(), class);
+            self.recorded.lock().insert(Bytes::copy_from_slice(front), class);
         }
     }
 }
@@ -123,6 +119,21 @@ pub(super) fn prefix_end(front: &[u8]) -> Option<Vec<u8>> {
 impl Shard {
     pub(super) fn grid(&self) -> Grid {
         Grid::new(self.partitions).unwrap_or_default()
+    }
+
+    /// Moves a bucket prefix to the Merkle tree of `class` in `batch`, or leaves that to the background worker.
+    pub(super) fn begin_move(&self, partition: PartitionId, front: Bytes, class: u16, batch: &mut Batch) {
+        if self.classes.of(&front) == class || self.classes.moving.lock().contains(&front) {
+            return;
+        }
+        let bucket = Span::of_prefix(partition, front);
+        match LeafSums::read(&*self.storage, &self.health, self.grid(), &bucket, MAX_KEYS_MOVED_AT_ONCE) {
+            Ok(Chunk { items, next: None }) => self.classes.switch(&bucket, &items, class, batch),
+            _ => {
+                self.classes.moving.lock().insert(bucket.after);
+                self.classes.move_needed.notify_one();
+            }
+        }
     }
 }
 
@@ -143,18 +154,61 @@ impl Replica {
 
     /// Moves a bucket's objects in a partition to the Merkle tree of placement class `class`, if necessary.
     pub async fn reclassify(&self, partition: PartitionId, bucket: &Bucket, class: u16) -> Result<(), ReplicaError> {
+        self.reclassify_paced(partition, bucket, class, no_rest).await
+    }
+
+    /// Like [`Self::reclassify`], but calls `rest` with the time of each step.
+    pub(crate) async fn reclassify_paced<R: Future<Output = ()>>(
+        &self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        class: u16,
+        rest: impl Fn(Duration) -> R,
+    ) -> Result<(), ReplicaError> {
+        if self.begin_reclassification(partition, bucket, class).await? {
+            return Ok(());
+        }
+        let span = Span::of_prefix(partition, bucket_prefix(partition, bucket));
+        let scan = self.sum_leaves(span.clone(), rest, move |shard, sums| {
+            let mut changes = Changes::new(shard, Batch::new());
+            shard.classes.switch(&span, sums, class, &mut changes.batch);
+            changes.commit(Durability::Os)?;
+            shard.classes.moving.lock().remove(&span.after);
+            Ok(())
+        });
+        scan.await
+    }
+
+    /// Moves a bucket that has few keys in the partition, and returns true. Otherwise only suspends the partition's
+    /// comparison.
+    pub(crate) async fn begin_reclassification(
+        &self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        class: u16,
+    ) -> Result<bool, ReplicaError> {
         let front = bucket_prefix(partition, bucket);
         self.run(partition, move |shard| {
-            let mut batch = Batch::new();
-            shard.classes.reclassify(&*shard.storage, shard.grid(), &front, class, &mut batch);
-            if batch.is_empty() {
-                return Ok(());
+            let mut changes = Changes::new(shard, Batch::new());
+            shard.begin_move(partition, front.clone(), class, &mut changes.batch);
+            changes.commit(Durability::Os)?;
+            let is_done = shard.classes.of(&front) == class;
+            if is_done {
+                shard.classes.moving.lock().remove(&front);
             }
-            shard.storage.commit(batch, Durability::Os).map(|_| ()).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
-            })
+            Ok(is_done)
         })
         .await?
+    }
+
+    /// Returns a partition and bucket that wait for [`Self::reclassify`].
+    pub(crate) fn next_moving_bucket(&self) -> Option<(PartitionId, Bucket)> {
+        let front = self.inner.key_facts.iter().find_map(|facts| facts.classes.moving.lock().first().cloned())?;
+        Some((PartitionId(u32::from_be_bytes(*front.first_chunk()?)), bucket_of(&front)?))
+    }
+
+    /// Completes when a bucket has come to wait for [`Self::reclassify`] since the last call.
+    pub(crate) async fn wait_for_moving_bucket(&self) {
+        self.inner.move_needed.notified().await;
     }
 }

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::class::{Classes, bucket_prefix_of};
-use super::delete::ScanCursor;
 use super::index::index_digest;
-use super::place::{Place, leaf_key, name_of, range_of};
+use super::place::{leaf_key, leaf_of_key, range_of};
 use super::recent::RecentWrites;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
@@ -21,7 +20,6 @@ use crate::protocol::merkle::{
     CompareParams, MerkleEntry, MerkleReadPlan, MerkleReadResult, MerkleScan, NO_EXPIRY_HOUR, Slice, SliceBudget,
     SliceBuilder, SliceRange, Tree, first_hour,
 };
-use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
 
@@ -33,7 +31,6 @@ const CHUNK: usize = 1024;
 /// What a shard knows about its keys besides their index entries.
 #[derive(Clone)]
 pub(super) struct KeyFacts {
-    pub(super) grid: Grid,
     pub(super) classes: Arc<Classes>,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
 }
@@ -202,31 +199,35 @@ impl Replica {
             Some(through) if is_before_end(through) => Included(&through[..]),
             _ => end.as_deref().map_or(Unbounded, Excluded),
         };
-        let facts = &self.inner.key_facts[partition.0 as usize % self.inner.key_facts.len()];
-        let mut scanned = ScanCursor::default();
-        for entry in storage.scan(Keyspace::Index, Excluded(&after[..]), to).take(CHUNK) {
+        let facts = self.key_facts(*partition);
+        let mut next = None;
+        for (count, entry) in (1..=CHUNK).zip(storage.scan(Keyspace::Index, Excluded(&after[..]), to)) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
             if !sink.advance(&stored) {
                 return Ok(None);
             }
             self.inner.metrics.upkeep.repair_scanned.inc();
-            scanned.record_key(stored.clone());
-            let (Some((digest, hour)), Some((id, generation))) = (index_digest(&entry), name_of(&stored)) else {
+            next = (count == CHUNK).then(|| stored.clone());
+            let (Some((digest, hour)), Some(leaf)) = (index_digest(&entry), leaf_of_key(self.inner.grid, &stored))
+            else {
                 continue;
             };
-            let leaf = Place::of(facts.grid, &id, generation).leaf;
             if sink.needs_leaf(*partition, leaf) {
                 let class = facts.classes.of(&bucket_prefix_of(&stored));
                 let is_fresh = facts.recent.lock().has(self.inner.clock.now(), &stored);
                 sink.offer(*partition, &MerkleEntry { stored, digest, leaf, class, hour, is_fresh });
             }
         }
-        Ok(scanned.next(CHUNK))
+        Ok(next)
     }
 
-    /// Returns whether the startup identity check has passed and the partition is synced.
+    pub(super) fn key_facts(&self, partition: PartitionId) -> &KeyFacts {
+        &self.inner.key_facts[partition.0 as usize % self.inner.key_facts.len()]
+    }
+
+    /// Returns whether the partition counts toward quorums, and its buckets are in the right Merkle trees.
     fn can_compare(&self, partition: PartitionId) -> bool {
-        self.inner.identity.may_vote() && self.inner.health.is_synced(partition)
+        self.can_serve_partition(partition) && !self.key_facts(partition).classes.is_moving(partition)
     }
 }
 

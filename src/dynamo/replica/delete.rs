@@ -1,27 +1,32 @@
-//! Permanent deletion of local data, when this node starts owning a partition afresh or the new owners have all keys of
-//! a partition it gave up.
+//! Permanent deletion of local data: of a purged bucket, of a partition that this node starts to own afresh, or of one
+//! whose new owners have all its keys.
 //!
-//! The object, index entry and Merkle delta change in one batch. Work is chunked so that client requests on the same
-//! storage thread can interleave.
+//! Each step deletes a chunk of objects, as ranges where it can, in one batch with their index entries and derived rows.
+//! A purge reads no records. It leaves the census of the old generations alone, and removes that with their last key.
 
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prometheus_client::metrics::counter::Counter;
 
+use super::census::Contribution;
 use super::class::{bucket_prefix, bucket_prefix_of};
+use super::derived::{Changes, MIN_RANGE_KEYS};
 use super::index::index_digest;
-use super::place::{self, name_of, range_of};
+use super::leaves::Element;
+use super::place::bucket_of;
+use super::scan::{Chunk, Limit, Span, end_of, successor};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
-use crate::platform::storage::{Batch, Durability, Keyspace};
-use crate::protocol::causality::{decode_object, digest_of_record};
-use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::causality::decode_object;
+use crate::protocol::ring::Grid;
 use crate::protocol::types::{Bucket, Digest, PartitionId};
 
-/// Maximum objects deleted per storage job.
-const CHUNK: usize = 256;
+const KEYS_PER_STEP: usize = 1024;
+const PURGED_KEYS_PER_STEP: usize = 4096;
+/// Maximum buckets that one step of a search skips.
+const SEEKS_PER_STEP: usize = 64;
 const ROLLBACK_PENDING: &[u8] = b"replica/went-back";
 
 /// A shared function of a bucket name, typically a filter.
@@ -34,6 +39,51 @@ pub struct DigestPage {
     pub entries: Vec<(Bytes, Digest)>,
     /// Key to resume after, or `None` on the last page.
     pub next: Option<Bytes>,
+}
+
+/// The position of a purge in a partition. The default is its start.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct PurgeCursor(Bytes);
+
+/// An object that may be deleted, with what it has added to the derived rows. `None` is an unreadable part.
+pub(super) struct Deletion {
+    stored: Bytes,
+    indexed_digest: Option<Digest>,
+    element: Option<Element>,
+    counted: Option<Contribution>,
+}
+
+impl Deletion {
+    pub(super) fn new(
+        storage: &dyn Storage,
+        grid: Grid,
+        stored: Bytes,
+        entry: Option<&[u8]>,
+        counted: Option<Contribution>,
+    ) -> Self {
+        let indexed = entry.and_then(index_digest);
+        let element = Element::load(storage, grid, &stored, indexed);
+        Self { stored, indexed_digest: indexed.map(|(digest, _)| digest), element, counted }
+    }
+
+    /// Reads the first keys of a span, including those that lack a record or an index entry.
+    fn read(storage: &dyn Storage, grid: Grid, span: &Span) -> Result<Chunk<Vec<Self>>, StorageError> {
+        let records = span.read_records(storage, Limit::keys(KEYS_PER_STEP))?;
+        let mut found = BTreeMap::new();
+        for (stored, record) in records.items {
+            let object = record.ok().and_then(|record| decode_object(record).ok());
+            let counted = object.map(|object| Contribution::of(&stored, &object));
+            found.insert(stored, (None, counted));
+        }
+        for entry in span.through(records.next.as_ref()).scan(storage, Keyspace::Index) {
+            let (stored, entry) = entry?;
+            found.entry(stored).or_default().0 = Some(entry);
+        }
+        let items = found
+            .into_iter()
+            .map(|(stored, (entry, counted))| Self::new(storage, grid, stored, entry.as_deref(), counted));
+        Ok(Chunk { items: items.collect(), next: records.next })
+    }
 }
 
 impl Replica {
@@ -51,23 +101,70 @@ impl Replica {
 
     /// Durably deletes a partition's objects in the buckets selected by `filter`, and returns their number.
     pub async fn forget(&self, partition: PartitionId, filter: BucketFn<bool>) -> Result<u64, ReplicaError> {
-        let (mut after, mut deleted) = (Bytes::new(), 0);
+        let mut next = Some(Bytes::new());
+        let mut deleted = 0;
+        while let Some(after) = next
+            && let Some(after) = self.skip_to_bucket(partition, after, &filter).await?
+        {
+            let count;
+            (count, next) = self.delete_chunk(Span::of(partition).after(&after), Arc::clone(&filter), |_| true).await?;
+            deleted += count;
+        }
+        Ok(deleted)
+    }
+
+    /// Skips the buckets after key `after` that `filter` does not select, with one seek each. Returns the position
+    /// before the next selected key, if there is one.
+    pub(crate) async fn skip_to_bucket(
+        &self,
+        partition: PartitionId,
+        mut after: Bytes,
+        filter: &BucketFn<bool>,
+    ) -> Result<Option<Bytes>, ReplicaError> {
         loop {
-            let (from, filter) = (after.clone(), Arc::clone(&filter));
-            let step = self.run(partition, move |shard| {
-                let page = digests_of(shard, partition, &from, &Bytes::new(), CHUNK)?;
-                let named =
-                    |(stored, _): &&(Bytes, Option<Digest>)| name_of(stored).is_some_and(|(id, _)| filter(&id.bucket));
-                let keys: Vec<Bytes> = page.0.iter().filter(named).map(|(stored, _)| stored.clone()).collect();
-                shard.delete(partition, &keys, &shard.metrics.replica.forgotten).map(|deleted| (deleted, page.1))
-            });
-            let (some, next) = step.await??;
-            deleted += some;
-            match next {
-                Some(next) => after = next,
-                None => return Ok(deleted),
+            let filter = Arc::clone(filter);
+            let read = move |storage: &dyn Storage, span: &Span| {
+                let mut rest = span.clone();
+                for _ in 0..SEEKS_PER_STEP {
+                    let Some((stored, _)) = rest.scan(storage, Keyspace::Index).next().transpose()? else {
+                        return Ok(Chunk { items: None, next: None });
+                    };
+                    let prefix = bucket_prefix_of(&stored);
+                    if bucket_of(&stored).is_some_and(|bucket| filter(&bucket)) {
+                        return Ok(Chunk { items: Some(prefix.max(rest.after)), next: Some(stored) });
+                    }
+                    rest.after = end_of(&prefix);
+                }
+                Ok(Chunk { items: None, next: Some(rest.after) })
+            };
+            match self.scan_step(Span::of(partition).after(&after), read, |_, chunk| Ok(chunk?)).await? {
+                Chunk { items: None, next: Some(next) } => after = next,
+                Chunk { items, .. } => return Ok(items),
             }
         }
+    }
+
+    /// Deletes those of a span's first objects that both filters select on the storage thread. Returns their number and
+    /// the key to resume after.
+    async fn delete_chunk(
+        &self,
+        span: Span,
+        buckets: BucketFn<bool>,
+        objects: impl Fn(&Deletion) -> bool + Send + 'static,
+    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
+        let partition = span.partition;
+        let grid = self.inner.grid;
+        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span);
+        let step = self.scan_step(span, read, move |shard, chunk| {
+            let Chunk { items, next } = chunk?;
+            let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
+            let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
+            let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
+            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()))?;
+            shard.metrics.replica.forgotten.inc_by(deleted);
+            Ok((deleted, next))
+        });
+        step.await
     }
 
     /// Deletes the listed objects whose digests are unchanged, except in buckets selected by `spared`. Both checks run
@@ -78,16 +175,24 @@ impl Replica {
         covered: Vec<(Bytes, Digest)>,
         spared: BucketFn<bool>,
     ) -> Result<u64, ReplicaError> {
-        self.run(partition, move |shard| {
-            let unchanged = |(stored, digest): &&(Bytes, Digest)| {
-                let local = shard.storage.get(Keyspace::Index, stored).ok().flatten();
-                let same = local.as_deref().and_then(index_digest).is_some_and(|(stored, _)| stored == *digest);
-                same && name_of(stored).is_some_and(|(id, _)| !spared(&id.bucket))
+        let covered = Arc::new(BTreeMap::from_iter(covered));
+        let buckets: BucketFn<bool> = Arc::new(move |bucket| !spared(bucket));
+        let whole = Span::of(partition).through(covered.keys().next_back());
+        let mut next = Some(Bytes::new());
+        let mut deleted = 0;
+        while let Some(after) = next
+            && let Some((first, _)) = covered.range(successor(&after)..).next()
+        {
+            let span = whole.after(&after).after(&shortly_before(first));
+            let covered = Arc::clone(&covered);
+            let is_unchanged = move |object: &Deletion| {
+                object.indexed_digest.is_some_and(|digest| covered.get(&object.stored) == Some(&digest))
             };
-            let keys: Vec<Bytes> = covered.iter().filter(unchanged).map(|(stored, _)| stored.clone()).collect();
-            shard.delete(partition, &keys, &shard.metrics.replica.forgotten)
-        })
-        .await?
+            let count;
+            (count, next) = self.delete_chunk(span, Arc::clone(&buckets), is_unchanged).await?;
+            deleted += count;
+        }
+        Ok(deleted)
     }
 
     /// Durably deletes one chunk of a bucket's objects from generations before `generation`. Returns the number deleted
@@ -98,19 +203,41 @@ impl Replica {
         bucket: &Bucket,
         generation: u64,
     ) -> Result<(u64, bool), ReplicaError> {
-        let from = bucket_prefix(partition, bucket);
-        let to = Bytes::from([&from[..], &generation.to_be_bytes()].concat());
-        self.run(partition, move |shard| {
-            let mut keys = Vec::new();
-            for entry in
-                shard.storage.scan(Keyspace::Index, Bound::Included(&from[..]), Bound::Excluded(&to[..])).take(CHUNK)
-            {
-                keys.push(entry.map_err(ReplicaError::from)?.0);
+        let (deleted, next) = self.purge(partition, bucket, generation, PurgeCursor::default()).await?;
+        Ok((deleted, next.is_none()))
+    }
+
+    /// Like [`Self::drop_before`], but continues at `cursor`. Returns the next cursor, or `None` if no object remains.
+    pub(crate) async fn purge(
+        &self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        generation: u64,
+        cursor: PurgeCursor,
+    ) -> Result<(u64, Option<PurgeCursor>), ReplicaError> {
+        let prefix = bucket_prefix(partition, bucket);
+        let old = Span { partition, end: [&prefix[..], &generation.to_be_bytes()].concat().into(), after: prefix };
+        let grid = self.inner.grid;
+        let read = move |storage: &dyn Storage, span: &Span| {
+            let Chunk { items, next } = span.read(storage, Keyspace::Index, Limit::keys(PURGED_KEYS_PER_STEP))?;
+            let uncounted = Some(Contribution::default());
+            let items =
+                items.into_iter().map(|(stored, entry)| Deletion::new(storage, grid, stored, Some(&entry), uncounted));
+            Ok(Chunk { items: items.collect::<Vec<_>>(), next })
+        };
+        let step = self.scan_step(old.after(&cursor.0), read, move |shard, chunk| {
+            let Chunk { items, next } = chunk?;
+            // Only a step from the start proves that no key has arrived behind the cursor.
+            let is_last = next.is_none() && cursor == PurgeCursor::default();
+            let mut changes = Changes::new(shard, Batch::new());
+            if is_last {
+                changes.uncount_generations(&old);
             }
-            keys.iter().for_each(|stored| shard.census.forget_size(partition, stored));
-            Ok((shard.delete(partition, &keys, &shard.metrics.replica.forgotten)?, keys.len() < CHUNK))
-        })
-        .await?
+            let deleted = shard.delete(partition, &[&items], changes)?;
+            shard.metrics.replica.forgotten.inc_by(deleted);
+            Ok((deleted, (!is_last).then(|| PurgeCursor(next.unwrap_or_default()))))
+        });
+        step.await
     }
 
     /// Returns one page of keys and digests in `(after, to]`; an empty bound is open. Omits keys with unreadable
@@ -122,9 +249,11 @@ impl Replica {
         to: Bytes,
         max: usize,
     ) -> Result<DigestPage, ReplicaError> {
-        let page = self.run(partition, move |shard| digests_of(shard, partition, &after, &to, max)).await??;
-        let entries = page.0.into_iter().filter_map(|(stored, digest)| Some((stored, digest?)));
-        Ok(DigestPage { entries: entries.collect(), next: page.1 })
+        let span = Span::of(partition).after(&after).through(Some(&to).filter(|to| !to.is_empty()));
+        let read = move |storage: &dyn Storage, span: &Span| span.read(storage, Keyspace::Index, Limit::keys(max));
+        let Chunk { items, next } = self.scan_step(span, read, |_, chunk| Ok(chunk?)).await?;
+        let entries = items.into_iter().filter_map(|(stored, entry)| Some((stored, index_digest(&entry)?.0)));
+        Ok(DigestPage { entries: entries.collect(), next })
     }
 
     /// Syncs all commits so far to disk.
@@ -170,93 +299,51 @@ pub(super) fn set_rollback_flag(batch: &mut Batch) {
     batch.put(Keyspace::Meta, ROLLBACK_PENDING, vec![1]);
 }
 
-/// Position and entry count of one chunk of a scan.
-#[derive(Default)]
-pub(super) struct ScanCursor {
-    last: Option<Bytes>,
-    count: usize,
-}
-
-impl ScanCursor {
-    pub(super) fn record_key(&mut self, stored: Bytes) {
-        self.last = Some(stored);
-        self.count += 1;
+/// Returns a position before `key`, with few keys in between if any.
+fn shortly_before(key: &[u8]) -> Bytes {
+    match key {
+        [] => Bytes::new(),
+        [front @ .., 0] => Bytes::copy_from_slice(front),
+        [front @ .., last] => [front, &[last - 1], &[u8::MAX; 8]].concat().into(),
     }
-
-    /// Returns the key to resume after, or `None` if the chunk was not full.
-    pub(super) fn next(self, chunk: usize) -> Option<Bytes> {
-        self.last.filter(|_| self.count >= chunk)
-    }
-}
-
-/// Storage keys with their digests (`None` if unreadable), and the key to resume after.
-type DigestChunk = (Vec<(Bytes, Option<Digest>)>, Option<Bytes>);
-
-fn digests_of(
-    shard: &Shard,
-    partition: PartitionId,
-    after: &Bytes,
-    to: &Bytes,
-    max: usize,
-) -> Result<DigestChunk, ReplicaError> {
-    let (first, end) = range_of(partition);
-    let from = if after.is_empty() { Bound::Included(&first[..]) } else { Bound::Excluded(&after[..]) };
-    let end = match (to.is_empty(), &end) {
-        (false, _) => Bound::Included(&to[..]),
-        (true, Some(end)) => Bound::Excluded(&end[..]),
-        (true, None) => Bound::Unbounded,
-    };
-    let mut entries = Vec::new();
-    for entry in shard.storage.scan(Keyspace::Index, from, end) {
-        let (stored, entry) = entry.map_err(ReplicaError::from)?;
-        entries.push((stored.clone(), index_digest(&entry).map(|(digest, _)| digest)));
-        if entries.len() >= max.max(1) {
-            return Ok((entries, Some(stored)));
-        }
-    }
-    Ok((entries, None))
 }
 
 impl Shard {
-    /// Deletes objects with their index entries and Merkle contributions.
-    fn delete(&self, partition: PartitionId, keys: &[Bytes], count: &Counter) -> Result<u64, ReplicaError> {
-        self.delete_with_batch(partition, keys, Batch::new(), count)
-    }
-
-    /// Like [`Shard::delete`], but commits atomically with `batch`.
-    pub(super) fn delete_with_batch(
+    /// Durably deletes objects together with `changes`, which must have counted nothing yet, and returns their number. No
+    /// other key may sort between those of one run.
+    pub(super) fn delete(
         &self,
         partition: PartitionId,
-        keys: &[Bytes],
-        mut batch: Batch,
-        count: &Counter,
+        runs: &[&[Deletion]],
+        mut changes: Changes<'_>,
     ) -> Result<u64, ReplicaError> {
-        if keys.is_empty() {
-            return Ok(0);
+        let all = || runs.iter().copied().flatten();
+        if all().any(|object| object.counted.is_none()) {
+            self.recount(partition)?;
         }
-        let grid = self.grid();
-        for stored in keys {
-            let entry = self.storage.get(Keyspace::Index, stored).ok().flatten();
-            self.uncount_deleted(partition, stored, entry.as_deref());
-            let known = entry.as_deref().and_then(index_digest).or_else(|| {
-                let record = self.storage.get(Keyspace::Objects, stored).ok().flatten()?;
-                let digest = digest_of_record(&record);
-                Some((digest, hour_of(decode_object(record).ok()?.horizon())))
-            });
-            if let (Some((digest, hour)), Some((id, generation))) = (known, name_of(stored)) {
-                let leaf = place::Place::of(grid, &id, generation).leaf;
-                let leaf = place::leaf_key(partition, self.classes.of(&bucket_prefix_of(stored)), hour, leaf);
-                batch.add(Keyspace::Merkle, leaf, leaf_element(stored, &digest).wrapping_neg());
+        for Deletion { stored, element, counted, .. } in all() {
+            changes.replace(partition, stored, counted.unwrap_or_default(), Contribution::default());
+            match element {
+                Some(element) => changes.add_to_leaf(partition, stored, element.negated()),
+                None => changes.doubt_leaves(partition, stored),
             }
-            batch.delete(Keyspace::Index, stored.clone());
-            batch.delete(Keyspace::Objects, stored.clone());
         }
-        self.storage.commit(batch, Durability::Flush).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })?;
-        self.health.release(keys);
-        count.inc_by(keys.len() as u64);
-        Ok(keys.len() as u64)
+        for keyspace in [Keyspace::Index, Keyspace::Objects] {
+            for run in runs {
+                match run {
+                    [first, .., last] if run.len() >= MIN_RANGE_KEYS => {
+                        changes.ranges.push((keyspace, first.stored.clone(), successor(&last.stored)));
+                    }
+                    _ => run.iter().for_each(|object| changes.batch.delete(keyspace, object.stored.clone())),
+                }
+            }
+        }
+        changes.commit(Durability::Flush)?;
+        let keys = all().map(|object| &object.stored);
+        let quarantined: Vec<Bytes> = keys.filter(|stored| self.health.is_quarantined(stored)).cloned().collect();
+        if !quarantined.is_empty() {
+            self.health.release(&quarantined);
+        }
+        Ok(all().count() as u64)
     }
 }

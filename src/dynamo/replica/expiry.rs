@@ -6,35 +6,49 @@
 //!
 //! Removal works in whole hours. Merkle leaves are grouped by expiry hour and anti-entropy ignores past hours, so
 //! replicas that remove at different times do not appear to differ. An hour's leaves show whether there is work, and
-//! are deleted with its last object. If an index entry and its record disagree about expiry, the object is kept (see
-//! `replica::scrub`).
+//! are deleted after its last object. The due index names the objects (see `census`), and each one's record decides.
 
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::delete::ScanCursor;
+use super::census::{Contribution, DueKey, Task};
+use super::class::Classes;
+use super::delete::Deletion;
+use super::derived::Changes;
 use super::expiry_holds::ExpiryHolds;
-use super::index::index_digest;
-use super::place::{bucket_name_of, leaf_key, range_of};
+use super::leaves::{decode_sum, no_rest};
+use super::place::leaf_key;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::bugs;
-use crate::platform::storage::{Batch, Durability, Keyspace};
-use crate::protocol::causality::{RecordHead, decode_head};
+use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
+use crate::protocol::causality::decode_object;
 use crate::protocol::merkle::{first_retained_hour, hour_of};
 use crate::protocol::types::{PartitionId, Stamp};
 
-/// Maximum index entries scanned per storage job.
-const CHUNK: usize = 1024;
+/// Maximum objects per storage job.
+const KEYS_PER_JOB: usize = 256;
 /// Record bytes after which a job yields the storage thread.
 const MAX_BYTES_PER_JOB: usize = 4 << 20;
+/// Maximum empty leaves deleted per pass.
+const MAX_CLEARED_LEAVES: usize = 2048;
 
 impl Replica {
-    /// Durably removes one chunk of expired objects after key `after`. Returns the number removed and the key to resume
-    /// after. Does nothing while this node's clock is unconfirmed.
+    /// Durably removes one chunk of expired objects. Returns the number removed and the cursor to pass as `after` next,
+    /// which is empty at first. Does nothing while this node's clock is unconfirmed.
     pub async fn expire(&self, partition: PartitionId, after: Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
+        self.complete_census(partition, no_rest).await?;
+        self.expire_counted(partition, after).await
+    }
+
+    /// Like [`Self::expire`], but leaves the objects that the census has not reached.
+    pub(crate) async fn expire_counted(
+        &self,
+        partition: PartitionId,
+        after: Bytes,
+    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         if !self.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
@@ -42,18 +56,52 @@ impl Replica {
         let grace = self.inner.expiry_grace;
         let kept = first_retained_hour(now, grace);
         let holds = Arc::clone(&self.inner.expiry_holds);
-        if after.is_empty() && holds.is_held(partition, kept) {
-            return Ok((0, None));
+        if after.is_empty() {
+            let classes = Arc::clone(&self.key_facts(partition).classes);
+            let has_none =
+                move |storage: &dyn Storage| leaves_before(storage, &classes, partition, kept).next().is_none();
+            if holds.is_held(partition, kept) || self.run_read(partition, has_none).await? {
+                return Ok((0, None));
+            }
         }
-        let is_held = move |stored: &[u8], hour: u32| {
-            let time = holds.expiry_time(partition, bucket_name_of(stored).unwrap_or_default(), now);
-            let is_held = hour >= first_retained_hour(time, grace);
-            if is_held {
+        let has_passed = |key: &DueKey, kept: u32| key.due.task == Task::Expire && key.due.time < kept.into();
+        let is_due = move |key: &DueKey| {
+            let time = holds.expiry_time(partition, key.bucket.as_str().as_bytes(), now);
+            let is_due = has_passed(key, first_retained_hour(time, grace));
+            if !is_due && has_passed(key, kept) {
                 holds.hold(partition, kept);
             }
-            is_held
+            is_due
         };
-        self.run(partition, move |shard| shard.expire(partition, kept, &after, is_held)).await?
+        let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
+        let (removed, yielded_at) =
+            self.run(partition, move |shard| shard.expire(partition, due.items.selected)).await??;
+        let next = yielded_at.or(due.next);
+        if next.is_none() {
+            self.clear_leaves(partition, kept).await?;
+        }
+        Ok((removed, next))
+    }
+
+    /// Deletes the empty Merkle leaves of past hours. Any other leaf stays and triggers another pass.
+    async fn clear_leaves(&self, partition: PartitionId, kept: u32) -> Result<(), ReplicaError> {
+        let classes = Arc::clone(&self.key_facts(partition).classes);
+        let find_empty = move |storage: &dyn Storage| {
+            let is_empty = |leaf: &Entry| !leaf.as_ref().is_ok_and(|(_, sum)| decode_sum(sum) != 0);
+            let empty = leaves_before(storage, &classes, partition, kept).filter(is_empty);
+            empty.take(MAX_CLEARED_LEAVES).collect::<Result<Vec<_>, _>>()
+        };
+        let empty = self.run_read(partition, find_empty).await??;
+        self.run(partition, move |shard| {
+            let mut changes = Changes::new(shard, Batch::new());
+            for (leaf, zero) in empty {
+                if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
+                    changes.batch.delete(Keyspace::Merkle, leaf);
+                }
+            }
+            changes.commit(Durability::Os)
+        })
+        .await?
     }
 
     pub(crate) fn expiry_holds(&self) -> &ExpiryHolds {
@@ -61,104 +109,66 @@ impl Replica {
     }
 }
 
+/// Iterates over the Merkle leaves of the expiry hours before `kept`.
+fn leaves_before(
+    storage: &dyn Storage,
+    classes: &Classes,
+    partition: PartitionId,
+    kept: u32,
+) -> impl Iterator<Item = Entry> {
+    classes.in_partition(partition).into_iter().flat_map(move |class| {
+        let start_of = |hour| leaf_key(partition, class, hour, 0);
+        storage.scan(Keyspace::Merkle, Included(&start_of(1)), Excluded(&start_of(kept)))
+    })
+}
+
 impl Shard {
-    /// Removes one chunk of objects that expired before hour `kept`, unless `is_held` is true for their storage key and
-    /// hour. Skips the partition if its Merkle leaves show none.
-    fn expire(
-        &self,
-        partition: PartitionId,
-        kept: u32,
-        after: &Bytes,
-        is_held: impl Fn(&[u8], u32) -> bool,
-    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
-        if after.is_empty() && self.leaves_before(partition, kept)?.is_empty() {
-            return Ok((0, None));
-        }
-        let (first, end) = range_of(partition);
-        let from = if after.is_empty() { Included(&first[..]) } else { Excluded(&after[..]) };
-        let end = end.as_ref().map_or(std::ops::Bound::Unbounded, |end| Excluded(&end[..]));
-        let (mut keys, mut floor, mut scanned, mut bytes) = (Vec::new(), Stamp::default(), ScanCursor::default(), 0);
-        let has_passed = |hour: u32| (1..kept).contains(&hour);
-        // Leave keys listed in a GC round to that round.
-        let gc_state = self.gc_states.of(partition);
-        for entry in self.storage.scan(Keyspace::Index, from, end).take(CHUNK) {
-            let (stored, entry) = entry.map_err(ReplicaError::from)?;
-            if index_digest(&entry).is_some_and(|(_, hour)| has_passed(hour) && !is_held(&stored, hour))
-                && !gc_state.as_ref().is_some_and(|gc_state| gc_state.is_pending_candidate(&stored))
-                && let Some((head, size)) = self.head(&stored)
-            {
-                bytes += size;
-                if has_passed(hour_of(head.horizon))
-                    && let Some(greatest) = head.context.greatest_stamp()
-                {
-                    floor = floor.max(greatest);
-                    keys.push(stored.clone());
-                }
+    /// Removes the objects that still expire in the hour of their row. Returns their number, and the last row handled if
+    /// the job has yielded early.
+    fn expire(&self, partition: PartitionId, due: Vec<DueKey>) -> Result<(u64, Option<Bytes>), ReplicaError> {
+        let gc_state = self.gc_states.of(partition).unwrap_or_default();
+        let mut expired = Vec::new();
+        let mut floor = Stamp::default();
+        let mut bytes = 0;
+        let mut yielded_at = None;
+        for DueKey { row, stored, due, .. } in due {
+            // Leave a key to the GC round that lists it, and an unreadable one to recovery.
+            if gc_state.is_pending_candidate(&stored) || self.health.is_quarantined(&stored) {
+                continue;
             }
-            scanned.record_key(stored);
+            let Ok(Some(record)) = self.storage.get(Keyspace::Objects, &stored) else { continue };
+            bytes += record.len();
+            if let Ok(object) = decode_object(record)
+                && u64::from(hour_of(object.horizon())) == due.time
+                && let Some(greatest) = object.context().greatest_stamp()
+            {
+                floor = floor.max(greatest);
+                let entry = self.storage.get(Keyspace::Index, &stored).ok().flatten();
+                let counted = Some(Contribution::of(&stored, &object));
+                expired.push(Deletion::new(&*self.storage, self.grid(), stored, entry.as_deref(), counted));
+            }
             if bytes >= MAX_BYTES_PER_JOB {
+                yielded_at = Some(row);
                 break;
             }
         }
-        let dropped = self.delete_expired(partition, &keys, floor)?;
-        let next = scanned.next(if bytes < MAX_BYTES_PER_JOB { CHUNK } else { 0 });
-        if next.is_none() {
-            self.clear_leaves(partition, kept)?;
-        }
-        Ok((dropped, next))
+        Ok((self.delete_expired(partition, &expired, floor)?, yielded_at))
     }
 
     /// Deletes objects and raises the partition's GC watermark to `floor`, their highest timestamp. New dots stay above
     /// the watermark, and a missing local dot below it does not indicate a rollback (I-MINT).
-    fn delete_expired(&self, partition: PartitionId, keys: &[Bytes], floor: Stamp) -> Result<u64, ReplicaError> {
-        let mut extra = Batch::new();
+    fn delete_expired(&self, partition: PartitionId, expired: &[Deletion], floor: Stamp) -> Result<u64, ReplicaError> {
+        let mut changes = Changes::new(self, Batch::new());
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
-            extra.put(Keyspace::Meta, key, value);
+            changes.batch.put(Keyspace::Meta, key, value);
         }
-        let dropped = self.delete_with_batch(partition, keys, extra, &self.metrics.replica.expired)?;
+        let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes)?;
         if dropped > 0 {
+            self.metrics.replica.expired.inc_by(dropped);
             self.identity.raise_gc_watermark(partition, floor);
         }
         Ok(dropped)
-    }
-
-    /// Returns a record's metadata and size, or `None` if it is unreadable and must be kept until recovered.
-    fn head(&self, stored: &Bytes) -> Option<(RecordHead, usize)> {
-        if self.health.is_quarantined(stored) {
-            return None;
-        }
-        let record = self.storage.get(Keyspace::Objects, stored).ok()??;
-        Some((decode_head(&record).ok()?, record.len()))
-    }
-
-    /// Returns the key and sum of each Merkle leaf for expiry hours before `kept`.
-    fn leaves_before(&self, partition: PartitionId, kept: u32) -> Result<Vec<(Bytes, Bytes)>, ReplicaError> {
-        let mut leaves = Vec::new();
-        for class in self.classes.in_partition(partition) {
-            let (from, to) = (leaf_key(partition, class, 1, 0), leaf_key(partition, class, kept, 0));
-            for leaf in self.storage.scan(Keyspace::Merkle, Included(&from[..]), Excluded(&to[..])) {
-                leaves.push(leaf.map_err(ReplicaError::from)?);
-            }
-        }
-        Ok(leaves)
-    }
-
-    /// Deletes the empty Merkle leaves of past hours. A non-zero leaf stays and triggers another pass.
-    fn clear_leaves(&self, partition: PartitionId, kept: u32) -> Result<(), ReplicaError> {
-        let mut batch = Batch::new();
-        for (leaf, sum) in self.leaves_before(partition, kept)? {
-            if sum.iter().all(|byte| *byte == 0) {
-                batch.delete(Keyspace::Merkle, leaf);
-            }
-        }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        self.storage.commit(batch, Durability::Os).map(|_| ()).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })
     }
 }
 

@@ -18,6 +18,7 @@
 //!
 //! The GC fields needed on every read are mirrored in atomics.
 
+mod candidates;
 #[cfg(test)]
 mod tests;
 
@@ -28,11 +29,11 @@ use std::sync::{Arc, RwLockReadGuard};
 
 use bytes::Bytes;
 
+pub use self::candidates::GcCandidates;
 use super::class::bucket_prefix_of;
-use super::delete::{BucketFn, ScanCursor};
+use super::delete::BucketFn;
 use super::health::Health;
 use super::identity::partition_key;
-use super::index::gc_flags;
 use super::place::{Place, name_of, range_of};
 use super::shard::{Loaded, Shard};
 use super::{MergeCause, Replica, ReplicaError};
@@ -50,14 +51,6 @@ use crate::protocol::types::{PartitionId, Stamp, Wall};
 
 const COLLECT: &[u8] = b"collect/";
 const SINCE: &[u8] = b"collecting-since";
-/// Maximum index entries scanned per storage job.
-const CHUNK: usize = 1024;
-/// Maximum records read per storage job.
-const MAX_RECORDS_PER_JOB: usize = 64;
-/// Maximum version-vector entries pruned from one object per round.
-const MAX_PRUNED_ENTRIES: usize = 64;
-/// Record bytes after which a job yields the storage thread.
-const MAX_BYTES_PER_JOB: usize = 4 << 20;
 
 /// Tombstone GC state of all partitions.
 #[derive(Debug, Default)]
@@ -85,21 +78,6 @@ struct GcSummary {
     epoch: AtomicU64,
     sealed: AtomicU64,
     filters_dots: AtomicBool,
-}
-
-/// One page of a scan for tombstone GC candidates.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GcCandidates {
-    /// Objects eligible for GC.
-    pub ripe: Vec<GcCandidate>,
-    /// Number of tombstones still within the GC grace period.
-    pub young: u64,
-    /// Whether other candidates may need a later scan: those of skipped buckets, or recent version-vector entries.
-    pub others: bool,
-    /// Total record size of the eligible objects. Each replica reads all of them in one job, several times per round.
-    pub bytes: u64,
-    /// Key to resume after, or `None` at the end of the partition.
-    pub next: Option<Bytes>,
 }
 
 impl GcStates {
@@ -580,21 +558,6 @@ impl Replica {
         self.inner.gc_states.flag_candidates(partition);
     }
 
-    /// Scans the index after key `after` for one page of GC candidates in the buckets selected by `includes_bucket`. A
-    /// tombstone is eligible if its last write and expiry are no later than `before`. If `few` is set, also lists
-    /// entries to prune from version vectors with more than that many unused entries.
-    pub async fn deletions(
-        &self,
-        partition: PartitionId,
-        after: Bytes,
-        before: Wall,
-        few: Option<usize>,
-        includes_bucket: BucketFn<bool>,
-    ) -> Result<GcCandidates, ReplicaError> {
-        self.run(partition, move |shard| shard.scan_gc_candidates(partition, &after, before, few, &includes_bucket))
-            .await?
-    }
-
     /// Runs `step` on a partition's GC state and flushes any change.
     async fn update_gc_state<T: Send + 'static>(
         &self,
@@ -633,6 +596,7 @@ impl Shard {
             ReplicaError::ReadOnly(error.to_string())
         })?;
         self.gc_states.set(partition, gc_state);
+        self.chunk_reads.invalidate_partition(partition);
         // Advance the progress counter so that peers can detect a rollback to before this step.
         self.identity.advance_progress().map_err(|error| {
             self.enter_read_only(&error);
@@ -682,75 +646,6 @@ impl Shard {
         let since = siblings.iter().filter_map(|sibling| sibling.expires_at).chain(written).max();
         let dots = siblings.iter().map(|sibling| sibling.dot).collect();
         Some((GcCandidate { stored, digest: Some(digest_of_record(record)), dots }, since.unwrap_or_default()))
-    }
-
-    /// Returns the unused version-vector entries superseded before `before`. Excludes the last write before that time:
-    /// it may have been current until recently, so clients may still refer to it.
-    fn prunable_entries(object: &Object, before: Wall) -> Vec<Dot> {
-        let old = |entry: &Dot| entry.stamp.wall() <= before;
-        let last = object.context().iter().filter(old).map(|entry| entry.stamp).max();
-        object.unused_entries().filter(|entry| Some(entry.stamp) < last).take(MAX_PRUNED_ENTRIES).collect()
-    }
-
-    fn scan_gc_candidates(
-        &self,
-        partition: PartitionId,
-        after: &Bytes,
-        before: Wall,
-        few: Option<usize>,
-        includes_bucket: &BucketFn<bool>,
-    ) -> Result<GcCandidates, ReplicaError> {
-        let (first, end) = range_of(partition);
-        let from = if after.is_empty() { Included(&first[..]) } else { Excluded(&after[..]) };
-        let to = end.as_ref().map_or(Unbounded, |end| Excluded(&end[..]));
-        let (mut found, mut scanned, mut read, mut bytes) = (GcCandidates::default(), ScanCursor::default(), 0, 0);
-        for entry in self.storage.scan(Keyspace::Index, from, to).take(CHUNK) {
-            let (stored, entry) = entry.map_err(ReplicaError::from)?;
-            scanned.record_key(stored.clone());
-            let Some(what) = gc_flags(&entry).filter(|_| !self.health.is_quarantined(&stored)) else { continue };
-            if name_of(&stored).is_none_or(|(id, _)| !includes_bucket(&id.bucket)) {
-                found.others = true;
-                continue;
-            }
-            if few.is_none() && !what.deletion {
-                found.others = true;
-                continue;
-            }
-            read += 1;
-            // Skip unreadable records; a read or scrub will quarantine them.
-            let record = self.storage.get(Keyspace::Objects, &stored).ok().flatten();
-            bytes += record.as_ref().map_or(0, Bytes::len);
-            match record.as_ref().and_then(|record| self.gc_entry(stored.clone(), record)) {
-                Some((listed, since)) if since <= before => {
-                    found.bytes += record.as_ref().map_or(0, Bytes::len) as u64;
-                    found.ripe.push(listed);
-                }
-                Some(_) => found.young += 1,
-                None => {
-                    // The object becomes a candidate once its values expire.
-                    found.young += u64::from(what.deletion && entry[0] > 1);
-                    if what.crowded
-                        && let Some(few) = few
-                        && let Some(record) = record
-                        && let Ok(object) = decode_object(record.clone())
-                        && object.unused_entries().count() > few
-                    {
-                        found.others = true;
-                        let dots = Self::prunable_entries(&object, before);
-                        if !dots.is_empty() {
-                            found.bytes += record.len() as u64;
-                            found.ripe.push(GcCandidate { stored: stored.clone(), digest: None, dots });
-                        }
-                    }
-                }
-            }
-            if read >= MAX_RECORDS_PER_JOB || bytes >= MAX_BYTES_PER_JOB {
-                found.next = Some(stored);
-                return Ok(found);
-            }
-        }
-        found.next = scanned.next(CHUNK);
-        Ok(found)
     }
 
     fn drop_round(&self, partition: PartitionId, id: GcRoundId) -> Result<Result<u64, NoSuchRound>, ReplicaError> {

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::disk_space::{DiskSpaceTracker, Reserve};
 use super::identity::partition_key;
+use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
@@ -191,8 +192,7 @@ impl Health {
             }
         });
         for partition in partitions {
-            let mark = if self.is_rolled_back(*partition) { FLAG_ROLLED_BACK } else { FLAG_UNSYNCED };
-            extra.put(Keyspace::Meta, partition_key(UNSYNCED, *partition), vec![mark]);
+            extra.put(Keyspace::Meta, partition_key(UNSYNCED, *partition), vec![self.flag(*partition)]);
         }
         storage.commit(extra, Durability::Flush).map(|_| ())
     }
@@ -220,6 +220,36 @@ impl Health {
         Ok(true)
     }
 
+    /// Returns the progress that [`Self::save_resync_progress`] has stored since the partition was last flagged.
+    fn resync_progress(&self, storage: &dyn Storage, partition: PartitionId) -> Bytes {
+        // A new token is visible before its flag is stored.
+        let _marking = self.marking.lock();
+        let flag = storage.get(Keyspace::Meta, &partition_key(UNSYNCED, partition)).ok().flatten().unwrap_or_default();
+        flag.slice(flag.len().min(1)..)
+    }
+
+    /// Stores a resync's progress behind the partition's flag, unless it was flagged again after `resync_token` was taken.
+    /// Every release erases it when it sets or clears the flag. It needs no flush, because the log has the data first.
+    fn save_resync_progress(
+        &self,
+        storage: &dyn Storage,
+        partition: PartitionId,
+        resync_token: u64,
+        progress: &[u8],
+    ) -> Result<(), StorageError> {
+        let _marking = self.marking.lock();
+        if self.resync_token(partition) != Some(resync_token) {
+            return Ok(());
+        }
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, partition_key(UNSYNCED, partition), [&[self.flag(partition)], progress].concat());
+        storage.commit(batch, Durability::Os).map(drop)
+    }
+
+    fn flag(&self, partition: PartitionId) -> u8 {
+        if self.is_rolled_back(partition) { FLAG_ROLLED_BACK } else { FLAG_UNSYNCED }
+    }
+
     /// Quarantines a key. Returns false if it was already quarantined.
     pub(super) fn quarantine(&self, partition: PartitionId, stored: Bytes) -> bool {
         self.change(|problems| problems.quarantined.insert(stored, partition).is_none())
@@ -237,5 +267,26 @@ impl Health {
         drop(problems);
         self.changes.send_modify(|count| *count += 1);
         result
+    }
+}
+
+impl Replica {
+    /// Returns the stored progress of a partition's resync, which is empty at first. Take the resync token before.
+    pub(crate) async fn resync_progress(&self, partition: PartitionId) -> Result<Bytes, ReplicaError> {
+        self.run(partition, move |shard| shard.health.resync_progress(&*shard.storage, partition)).await
+    }
+
+    /// Stores the progress of the resync with this token.
+    pub(crate) async fn save_resync_progress(
+        &self,
+        partition: PartitionId,
+        resync_token: u64,
+        progress: Vec<u8>,
+    ) -> Result<(), ReplicaError> {
+        self.run(partition, move |shard| {
+            let saved = shard.health.save_resync_progress(&*shard.storage, partition, resync_token, &progress);
+            saved.map_err(|error| shard.commit_failed(&error))
+        })
+        .await?
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::{info, warn};
 
+use super::census;
 use super::clock_status::ClockStatus;
 use crate::platform::env::Env;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
@@ -27,7 +28,7 @@ use crate::protocol::types::{ActorId, Incarnation, Mono, NodeId, OwnershipId, Pa
 pub(super) const NODE: &[u8] = b"identity/node";
 pub(super) const STORE: &[u8] = b"identity/store";
 const GENERATION: &[u8] = b"identity/generation";
-const BOOT: &[u8] = b"identity/boot";
+pub(super) const BOOT: &[u8] = b"identity/boot";
 const INCARNATION: &[u8] = b"identity/incarnation";
 pub(super) const CLEAN: &[u8] = b"identity/clean";
 const LEASE: &[u8] = b"identity/lease";
@@ -204,6 +205,10 @@ impl Identity {
         batch.put(Keyspace::Meta, STORE, store.as_bytes().to_vec());
         batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, BOOT, boot.to_be_bytes().to_vec());
+        // An earlier release changes the boot ID alone, which shows that the census is outdated.
+        if meta(census::LAST_RUN)?.is_some_and(|last| last[..] == last_boot.to_be_bytes()) {
+            batch.put(Keyspace::Meta, census::LAST_RUN, boot.to_be_bytes().to_vec());
+        }
         let runs = history.iter().flat_map(|(generation, boot)| [*generation, *boot]);
         batch.put(Keyspace::Meta, HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
         let tenures = per_partition(&*storage, TENURE)?.into_iter().map(|(p, bits)| (p, OwnershipId(bits))).collect();

@@ -1,7 +1,7 @@
 //! The key index: per-object metadata that is readable without the value.
 //!
-//! The top four bits of the sibling count are flags that let listings and tombstone GC skip reading the object. Version
-//! 1 entries have no flags, so their objects are always read. For an object whose only value expires, the count's
+//! The top four bits of the sibling count are flags that let listings, and the GC of earlier releases, skip the object.
+//! Version 1 entries have no flags, so their objects are always read. For an object whose only value expires, the count's
 //! bits hold a coarse expiry time instead. Release 0.4.0 ignores them in that case.
 
 use bytes::{BufMut, Bytes};
@@ -118,25 +118,6 @@ pub(super) fn needs_pruning(object: &Object) -> bool {
     object.context().len() > UNUSED && object.unused_entries().count() > UNUSED
 }
 
-/// The GC flags of an index entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct GcFlags {
-    /// See [`needs_tombstone_gc`].
-    pub(super) deletion: bool,
-    /// See [`needs_pruning`].
-    pub(super) crowded: bool,
-}
-
-/// Decodes an index entry's GC flags, or `None` if neither is set. A version 1 entry counts as having both.
-pub(super) fn gc_flags(entry: &[u8]) -> Option<GcFlags> {
-    let word = match entry {
-        [2, rest @ ..] if rest.len() == 28 => u32::from_be_bytes(*rest[16..].first_chunk()?),
-        _ => GC_CANDIDATE | NEEDS_PRUNING,
-    };
-    let found = GcFlags { deletion: word & GC_CANDIDATE != 0, crowded: word & NEEDS_PRUNING != 0 };
-    (found.deletion || found.crowded).then_some(found)
-}
-
 /// Decodes the digest and expiry hour from an index entry.
 pub(super) fn index_digest(entry: &[u8]) -> Option<(Digest, u32)> {
     match entry {
@@ -215,7 +196,7 @@ mod tests {
         entry.extend([7; 16]);
         entry.extend([0, 0, 0, 3]);
         entry.extend(Horizon::INFINITE.0.to_be_bytes());
-        assert_eq!(gc_flags(&entry), Some(GcFlags { deletion: true, crowded: true }));
+
         assert_eq!(index_visibility(&entry), Some((Digest([7; 16]), ListVisibility::Read)));
         assert_eq!(index_visibility(&entry[1..]), None);
     }

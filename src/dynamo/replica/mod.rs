@@ -9,6 +9,7 @@
 mod activity;
 mod audit;
 mod bucket_names;
+mod bulk;
 mod census;
 mod change_log;
 mod claim;
@@ -19,6 +20,7 @@ mod compat;
 #[cfg(feature = "backup")]
 pub(crate) mod copied;
 mod delete;
+mod derived;
 mod disk_space;
 mod error;
 mod expiry;
@@ -28,6 +30,7 @@ mod health;
 mod hints;
 mod identity;
 mod index;
+mod leaves;
 mod list;
 mod maintenance;
 mod mergeable;
@@ -44,10 +47,10 @@ mod restored;
 mod runner;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod salvage;
+mod scan;
 mod scrub;
 mod shard;
 mod shared_commit;
-mod sizes;
 pub(crate) mod snapshot;
 mod stranded;
 #[cfg(test)]
@@ -60,13 +63,16 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::platform::request::{OpenSpan, RequestContext};
 use crate::protocol::types::sync::Mutex;
 
 pub use audit::{Audit, audit};
+pub(crate) use bulk::Quarantined;
+pub(crate) use census::Size;
 pub(crate) use claim::Claim;
+pub(crate) use delete::PurgeCursor;
 pub use delete::{BucketFn, DigestPage};
 pub use disk_space::{DiskSpaceTracker, Reserve};
 pub use error::ReplicaError;
@@ -86,12 +92,12 @@ pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
 pub(crate) use shard::WriteConditions;
 pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
-pub(crate) use sizes::Size;
 pub(crate) use stranded::StrandedKeys;
 
 use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
 use activity::Activity;
 use readers::Readers;
@@ -104,6 +110,7 @@ pub use compat::*;
 
 /// Each reader has one disk read in flight.
 const READERS_PER_SHARD: usize = 4;
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 const MACHINE_BOOT: &[u8] = b"replica/machine-boot";
 const DURABILITY: &[u8] = b"replica/durability";
 
@@ -138,6 +145,9 @@ pub struct Replica {
 }
 
 struct Inner {
+    grid: Grid,
+    /// Signals that a write has left a bucket in the wrong Merkle tree.
+    move_needed: Arc<Notify>,
     storage: Arc<dyn Storage>,
     identity: Arc<Identity>,
     health: Arc<Health>,
@@ -220,7 +230,8 @@ impl Replica {
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
-        let census = Arc::new(census::Census::new(options.partitions));
+        let census = Arc::new(census::Census::open(&*storage, identity.boot(), options.partitions)?);
+        let move_needed = Arc::<Notify>::default();
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
         let next_keys = Arc::new(list::NextKeys::new(options.partitions));
@@ -242,12 +253,9 @@ impl Replica {
                 env.clone(),
                 options,
             );
-            shard.classes = Arc::new(class::Classes::new(recorded.clone()));
-            key_facts.push(compare::KeyFacts {
-                grid: shard.grid(),
-                classes: Arc::clone(&shard.classes),
-                recent: Arc::clone(&shard.recent),
-            });
+            shard.classes = Arc::new(class::Classes::new(recorded.clone(), Arc::clone(&move_needed)));
+            key_facts
+                .push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
             shard.gc_states = Arc::clone(&books);
             shard.census = Arc::clone(&census);
             shard.snapshotting = Arc::clone(&snapshotting);
@@ -280,6 +288,8 @@ impl Replica {
         }
         Ok(Self {
             inner: Arc::new(Inner {
+                grid: Grid::new(options.partitions).unwrap_or_default(),
+                move_needed,
                 storage,
                 identity,
                 health,
@@ -478,6 +488,20 @@ impl Replica {
         } else {
             self.inner.identity.block_writes(WriteBlockReason::Stopping);
             Ok(())
+        }
+    }
+
+    /// Retries background work while a storage queue is full.
+    pub(crate) async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
+        &self,
+        job: impl Fn() -> F,
+    ) -> Result<T, ReplicaError> {
+        loop {
+            match job().await {
+                Err(ReplicaError::Overloaded) => {}
+                done => return done,
+            }
+            self.inner.clock.sleep(OVERLOAD_BACKOFF).await;
         }
     }
 

@@ -4,15 +4,16 @@
 //! has (16 bytes per key) and receives only the rest. Both sides hash the records rather than trust the index, so a
 //! wrong index entry cannot cause an object to be skipped.
 
-use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
-use super::place::{Place, range_of};
+use super::place::Place;
+use super::scan::{Chunk, Limit, Span};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::merkle::leaf_element;
 use crate::protocol::types::PartitionId;
@@ -85,24 +86,13 @@ impl Replica {
         max_bytes: usize,
         inventory: Inventory,
     ) -> Result<PartitionPage, ReplicaError> {
-        self.run(partition, move |shard| {
-            let mut page = PartitionPage::default();
-            let mut bytes = 0;
-            page.next = shard.visit_records(partition, &after, |stored, record| {
-                match record {
-                    Some(record) => {
-                        bytes += stored.len() + record.len();
-                        if !inventory.contains(&stored, &record) {
-                            page.entries.push((stored, record));
-                        }
-                    }
-                    None => page.unreadable.push(stored),
-                }
-                bytes < max_bytes && page.unreadable.len() < UNREADABLE
-            })?;
-            Ok(page)
-        })
-        .await?
+        let add = move |page: &mut PartitionPage, stored: Bytes, record: Option<Bytes>| match record {
+            Some(record) if inventory.contains(&stored, &record) => {}
+            Some(record) => page.entries.push((stored, record)),
+            None => page.unreadable.push(stored),
+        };
+        let Chunk { items, next } = self.fold_records(Span::of(partition).after(&after), max_bytes, add).await?;
+        Ok(PartitionPage { next, ..items })
     }
 
     /// Builds an inventory of about `max_bytes` of a partition after key `after`. Also returns the bytes covered.
@@ -112,46 +102,61 @@ impl Replica {
         after: Bytes,
         max_bytes: usize,
     ) -> Result<(Inventory, usize), ReplicaError> {
-        self.run(partition, move |shard| {
-            let (mut states, mut bytes) = (Vec::new(), 0);
-            shard.visit_records(partition, &after, |stored, record| {
-                bytes += stored.len();
-                if let Some(record) = record {
-                    bytes += record.len();
-                    states.push(inventory_hash(&stored, &record));
+        let add = |found: &mut (Vec<u128>, usize), stored: Bytes, record: Option<Bytes>| {
+            let (states, bytes) = found;
+            *bytes += stored.len() + record.as_ref().map_or(0, Bytes::len);
+            states.extend(record.map(|record| inventory_hash(&stored, &record)));
+        };
+        let (states, bytes) = self.fold_records(Span::of(partition).after(&after), max_bytes, add).await?.items;
+        Ok((Inventory::of(states), bytes))
+    }
+
+    /// Calls `add` with the first keys of a span and their records, as they may be sent. `None` is an unreadable record.
+    async fn fold_records<T: Default + Send + 'static>(
+        &self,
+        span: Span,
+        max_bytes: usize,
+        add: impl Fn(&mut T, Bytes, Option<Bytes>) + Send + Sync + 'static,
+    ) -> Result<Chunk<T>, ReplicaError> {
+        let limit = Limit { keys: STATES, bytes: max_bytes };
+        let add = Arc::new(add);
+        let add_scanned = Arc::clone(&add);
+        let gc_states = Arc::clone(&self.inner.gc_states);
+        let read = move |storage: &dyn Storage, span: &Span| {
+            let records = span.read(storage, Keyspace::Objects, limit)?;
+            let mut items = T::default();
+            for (stored, record) in records.items {
+                if let Some(record) = gc_states.filter_outgoing(span.partition, &stored, record) {
+                    add_scanned(&mut items, stored, Some(record));
                 }
-                bytes < max_bytes && states.len() < STATES
-            })?;
-            Ok((Inventory::of(states), bytes))
-        })
-        .await?
+            }
+            Ok(Chunk { items, next: records.next })
+        };
+        let step = self.scan_step(span.clone(), read, move |shard, chunk| match chunk {
+            Ok(chunk) if !shard.health.is_damaged(span.partition) => Ok(chunk),
+            _ => {
+                let records = shard.read_beside_damage(&span, Limit { keys: UNREADABLE, ..limit })?;
+                let mut items = T::default();
+                records.items.into_iter().for_each(|(stored, record)| add(&mut items, stored, record));
+                Ok(Chunk { items, next: records.next })
+            }
+        });
+        step.await
     }
 }
 
+/// Storage keys with their records, or `None` for an unreadable one.
+type Records = Vec<(Bytes, Option<Bytes>)>;
+
 impl Shard {
-    /// Calls `wants_more` with each key after `after` and its record (`None` if unreadable) until it returns false,
-    /// then returns that key. Iterates over the index, so that one damaged record does not hide later ones.
-    fn visit_records(
-        &self,
-        partition: PartitionId,
-        after: &Bytes,
-        mut wants_more: impl FnMut(Bytes, Option<Bytes>) -> bool,
-    ) -> Result<Option<Bytes>, ReplicaError> {
-        let (first, end) = range_of(partition);
-        let from = if after.is_empty() { Bound::Included(&first[..]) } else { Bound::Excluded(&after[..]) };
-        let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        for entry in self.storage.scan(Keyspace::Index, from, to) {
-            let (stored, _) = entry.map_err(ReplicaError::from)?;
-            let place = Place { partition, leaf: 0, stored: stored.clone() };
-            let record = match self.read_to_send(&place) {
-                Ok(None) => continue,
-                read => read.ok(),
-            };
-            if !wants_more(stored.clone(), record.flatten()) {
-                return Ok(Some(stored));
-            }
-        }
-        Ok(None)
+    /// Looks up each key of the index, so that a damaged record is quarantined and hides no later one.
+    fn read_beside_damage(&self, span: &Span, limit: Limit) -> Result<Chunk<Records>, ReplicaError> {
+        let load = |(stored, _)| {
+            let place = Place { partition: span.partition, leaf: 0, stored };
+            self.read_to_send(&place).transpose().map(|record| (place.stored, record.ok()))
+        };
+        let records = span.scan(&*self.storage, Keyspace::Index).filter_map(|entry| entry.map(load).transpose());
+        Ok(limit.collect(records, |record| record.as_ref().map_or(0, Bytes::len))?)
     }
 }
 

@@ -40,9 +40,19 @@ impl Place {
     }
 }
 
+/// Returns the Merkle leaf of a storage key, unless it is malformed.
+pub(super) fn leaf_of_key(grid: Grid, stored: &Bytes) -> Option<u8> {
+    name_of(stored).map(|(id, _)| leaf_of(id.token(), grid.q().trailing_zeros()))
+}
+
 /// Returns the bucket name in a storage key.
 pub(super) fn bucket_name_of(stored: &[u8]) -> Option<&[u8]> {
     stored.get(5..5 + usize::from(*stored.get(4)?))
+}
+
+/// Returns the bucket of a storage key or bucket prefix.
+pub(super) fn bucket_of(stored: &[u8]) -> Option<Bucket> {
+    Bucket::or_hidden(std::str::from_utf8(bucket_name_of(stored)?).ok()?).ok()
 }
 
 /// Returns the bucket generation and the object's key in a storage key.

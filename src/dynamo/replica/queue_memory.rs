@@ -35,6 +35,7 @@ impl Op {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Merge { request, .. } => request.record.len(),
+            Self::MergeMany { requests, .. } => requests.iter().map(|request| request.record.len()).sum(),
             Self::Vote { request, .. } => request.record.len(),
             Self::Hint(HintOp::Keep { request, .. }) => request.record.len(),
             Self::Mint { request, .. } | Self::AddToRegister { request, .. } => {

@@ -87,9 +87,10 @@ pub(super) fn run_on_thread(
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
             let _running = activity.begin();
+            let _job = is_job(&ops[0]).then(|| activity.time_job());
             let batch = next_batch(&mut ops);
             match (&committer, batch.first()) {
-                (Some(committer), Some(Op::Run(_))) => committer.expect_nothing(),
+                (Some(committer), Some(op)) if is_job(op) => committer.expect_nothing(),
                 (Some(committer), _) => committer.expect_batch(),
                 (None, _) => {}
             }
@@ -122,6 +123,7 @@ pub(super) async fn run_inline(
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         while !ops.is_empty() {
             let _running = activity.begin();
+            let _job = is_job(&ops[0]).then(|| activity.time_job());
             let read_time = shard.storage.simulated_read_time();
             if !read_time.is_zero() {
                 shard.env.clock.sleep(read_time).await;
@@ -151,10 +153,13 @@ pub(super) async fn run_inline(
     }
 }
 
-/// Splits off the next batch of operations. An `Op::Run` job is always alone in its batch, so that it sees all earlier
+const fn is_job(op: &Op) -> bool {
+    matches!(op, Op::Run(_) | Op::MergeMany { .. })
+}
+
+/// Splits off the next batch of operations. A job is always alone in its batch, so that it sees all earlier
 /// writes on disk and no pending write can restore data it deletes.
 fn next_batch(ops: &mut Vec<Op>) -> Vec<Op> {
-    let is_job = |op: &Op| matches!(op, Op::Run(_));
     let end = if ops.first().is_some_and(is_job) { 1 } else { ops.iter().position(is_job).unwrap_or(ops.len()) };
     let rest = ops.split_off(end);
     std::mem::replace(ops, rest)

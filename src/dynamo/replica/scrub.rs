@@ -5,33 +5,39 @@
 //!
 //! If a valid record and its index entry disagree, **the record wins.** A hole in the write-ahead log can lose recent
 //! index and leaf updates whose records already reached an SST file, so trusting the index could delete an acknowledged
-//! write. The record might also be the stale one. The same job therefore recomputes the leaf, assigns a new ownership
+//! write. The record might also be the stale one. Scrub therefore recomputes the leaf, assigns a new ownership
 //! ID (dots may be lost) and marks the partition for anti-entropy.
 //!
-//! Leaf sums are accumulated across chunks, so most mismatches come from concurrent writes. The storage thread decides
-//! by recomputing each such leaf from the index in one job. A readable but wrong leaf implies undetected loss, and also
-//! causes a new ownership ID and an anti-entropy mark.
+//! A reader thread checks each chunk. Only if it finds a difference, which a concurrent write can also cause, does the
+//! storage thread check that chunk again and act on it.
+//!
+//! Leaf sums are accumulated across chunks, so most mismatches come from concurrent writes. A second scan, of the index
+//! alone, decides (see `leaves`). A readable but wrong leaf implies undetected loss, and also causes a new ownership ID
+//! and an anti-entropy mark.
 //!
 //! The scan follows the index, so a damaged record hides no other key. After an unreadable part of the index, the next
 //! key comes from the objects or the quarantine list. If the objects are unreadable too, the partition is marked
 //! unsynced and resynced from all other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::{error, warn};
 
-use super::census::is_flagged;
-use super::class::bucket_prefix_of;
+use super::class::{Classes, bucket_prefix_of};
+use super::health::Health;
 use super::index::{index_digest, index_entry};
-use super::place::{Place, leaf_key, name_of, range_of};
+use super::leaves::{Element, LeafSums, Suspicion, no_rest};
+use super::place::{Place, leaf_key, leaf_of_key, name_of};
+use super::scan::{Limit, Span};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::bugs;
-use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::protocol::ring::Grid;
 use crate::protocol::types::{Digest, PartitionId};
 
 /// Maximum keys per chunk.
@@ -69,7 +75,7 @@ pub struct Scrubbed {
 
 /// The result of reading an index entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Entry {
+pub(super) enum Entry {
     /// The object's digest and expiry hour.
     Valid(Digest, u32),
     Unreadable,
@@ -77,6 +83,13 @@ enum Entry {
 }
 
 impl Entry {
+    pub(super) const fn valid(self) -> Option<(Digest, u32)> {
+        match self {
+            Self::Valid(digest, hour) => Some((digest, hour)),
+            Self::Unreadable | Self::Missing => None,
+        }
+    }
+
     fn of(entry: &[u8]) -> Self {
         index_digest(entry).map_or(Self::Unreadable, |(digest, hour)| Self::Valid(digest, hour))
     }
@@ -84,48 +97,95 @@ impl Entry {
 
 /// A chunk of the index, read past any unreadable entries.
 #[derive(Default)]
-struct IndexChunk {
-    entries: BTreeMap<Bytes, Entry>,
-    gap: bool,
-    /// Whether no key could be found after the last unreadable range.
-    cut: bool,
-    next: Option<Bytes>,
+pub(super) struct IndexChunk {
+    pub(super) entries: BTreeMap<Bytes, Entry>,
+    /// Whether it has a range in which even the keys are unreadable.
+    pub(super) gap: bool,
+    pub(super) next: Option<Bytes>,
 }
 
-/// A partition's expected Merkle leaves, computed from the index.
-struct ExpectedLeaves {
-    leaves: Leaves,
-    /// Leaf numbers that cover an object with an unknown digest.
-    unknown: BTreeSet<u8>,
-    /// Whether no key could be found after an unreadable range.
-    cut: bool,
-}
+impl IndexChunk {
+    /// Reads up to `max` index entries, continuing past unreadable ones.
+    pub(super) fn read(storage: &dyn Storage, health: &Health, span: &Span, max: usize) -> Self {
+        let mut chunk = Self::default();
+        let mut rest = span.clone();
+        let mut entries = rest.scan(storage, Keyspace::Index);
+        while let Some(entry) = entries.next() {
+            let (stored, entry) = match entry {
+                Ok((stored, entry)) => (stored, Entry::of(&entry)),
+                Err(_) => {
+                    let Some(stored) = chunk.find_key(storage, health, &rest) else { break };
+                    entries = rest.after(&stored).scan(storage, Keyspace::Index);
+                    let entry = match storage.get(Keyspace::Index, &stored) {
+                        Ok(Some(entry)) => Entry::of(&entry),
+                        Ok(None) => Entry::Missing,
+                        Err(_) => Entry::Unreadable,
+                    };
+                    (stored, entry)
+                }
+            };
+            rest.after = stored.clone();
+            chunk.entries.insert(stored, entry);
+            if chunk.entries.len() >= max {
+                chunk.next = Some(rest.after);
+                break;
+            }
+        }
+        chunk
+    }
 
-/// Pending corrections of Merkle leaves.
-struct Recomputed {
-    batch: Batch,
-    /// Leaves that were not the sum of their objects.
-    mismatched: u64,
-    /// Number of wrong leaves that were readable.
-    readable: u64,
+    /// Finds the first key of a span in the objects or the quarantine list.
+    fn find_key(&mut self, storage: &dyn Storage, health: &Health, span: &Span) -> Option<Bytes> {
+        let quarantined = health.quarantined().into_iter().map(|(_, key)| key).filter(|key| span.contains(key)).min();
+        let before = Span { end: quarantined.clone().unwrap_or_else(|| span.end.clone()), ..span.clone() };
+        let first = before.scan(storage, Keyspace::Objects).next();
+        self.gap |= matches!(first, Some(Err(_)));
+        first.and_then(Result::ok).map(|(stored, _)| stored).or(quarantined)
+    }
 }
 
 impl Replica {
     /// Verifies one chunk of a partition after key `after`, and quarantines damaged keys.
     pub async fn scrub(&self, partition: PartitionId, after: Bytes) -> Result<Scrubbed, ReplicaError> {
-        self.run(partition, move |shard| shard.scrub(partition, &after)).await?
+        let span = Span::of(partition).after(&after);
+        if !self.inner.health.is_read_only() {
+            let classes = Arc::clone(&self.key_facts(partition).classes);
+            let grid = self.inner.grid;
+            let span = span.clone();
+            let check = move |storage: &dyn Storage| scrub_if_intact(storage, grid, &classes, &span);
+            if let Some(done) = self.run_read(partition, check).await? {
+                return Ok(done);
+            }
+        }
+        let (mut done, doubtful) = self.run(partition, move |shard| shard.scrub(&span)).await??;
+        if !doubtful.is_empty() {
+            let correct = move |shard: &Shard, sums: &LeafSums| {
+                shard.correct_leaves(partition, sums, Some(&doubtful), Suspicion::KnownDamage)
+            };
+            done.leaves_mended = self.sum_leaves(Span::of(partition), no_rest, correct).await?;
+        }
+        Ok(done)
     }
+}
 
-    /// Returns a partition's stored Merkle leaves.
-    pub async fn leaves(&self, partition: PartitionId) -> Result<Leaves, ReplicaError> {
-        self.run(partition, move |shard| shard.leaves(partition)).await
+/// Verifies a chunk without changing anything. Returns `None` unless its records and index entries agree.
+fn scrub_if_intact(storage: &dyn Storage, grid: Grid, classes: &Classes, span: &Span) -> Option<Scrubbed> {
+    let mut entries = span.scan(storage, Keyspace::Index);
+    let records = span.read(storage, Keyspace::Objects, Limit { keys: KEYS, bytes: BYTES }).ok()?;
+    let mut done = Scrubbed { keys: records.items.len() as u64, next: records.next, ..Scrubbed::default() };
+    let mut sums = LeafSums::default();
+    for (stored, record) in records.items {
+        let (indexed, entry) = entries.next()?.ok()?;
+        done.bytes += record.len() as u64;
+        let digest = digest_of_record(&record);
+        let hour = hour_of(decode_object(record).ok()?.horizon());
+        if indexed != stored || Entry::of(&entry) != Entry::Valid(digest, hour) {
+            return None;
+        }
+        sums.add(&stored, Element::new(&stored, leaf_of_key(grid, &stored)?, &digest, hour));
     }
-
-    /// Recomputes Merkle leaves from the index and returns how many were wrong. Skips leaves that cover an unknown
-    /// digest. If a wrong leaf was readable, assigns the partition a new ownership ID and marks it for anti-entropy.
-    pub async fn recompute(&self, partition: PartitionId, leaves: BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
-        self.run(partition, move |shard| shard.recompute(partition, &leaves)).await?
-    }
+    done.leaves = sums.to_leaves(span.partition, |prefix| classes.of(prefix));
+    (done.next.is_some() || entries.next().is_none()).then_some(done)
 }
 
 fn add(leaves: &mut Leaves, leaf: Bytes, element: u128) {
@@ -134,11 +194,13 @@ fn add(leaves: &mut Leaves, leaf: Bytes, element: u128) {
 }
 
 impl Shard {
-    fn scrub(&self, partition: PartitionId, after: &Bytes) -> Result<Scrubbed, ReplicaError> {
+    /// Verifies and repairs a chunk. Also returns the leaves that mismatched index entries may have left wrong.
+    fn scrub(&self, span: &Span) -> Result<(Scrubbed, BTreeSet<Bytes>), ReplicaError> {
+        let partition = span.partition;
         self.check_writable()?;
-        let mut listed = self.read_index_chunk(partition, after, KEYS);
+        let mut listed = IndexChunk::read(&*self.storage, &self.health, span, KEYS);
         let mut done = Scrubbed { gap: listed.gap, next: listed.next.take(), ..Scrubbed::default() };
-        let mut records = self.read_scrub_records(partition, after, &mut done);
+        let mut records = self.read_scrub_records(span, &mut done);
         if let Some(last) = &done.next {
             listed.entries.retain(|stored, _| stored <= last);
         }
@@ -174,9 +236,7 @@ impl Shard {
                 Ok((digest, hour, rewritten)) => {
                     if let Some(rewritten) = rewritten {
                         self.next_keys.forget(place.partition, &place.stored);
-                        if is_flagged(&rewritten) {
-                            self.census.restart(partition);
-                        }
+                        self.spoil_scans(&place.stored);
                         batch.put(Keyspace::Index, place.stored.clone(), rewritten);
                         if let Entry::Valid(_, found) = entry {
                             done.disagreed += 1;
@@ -219,34 +279,14 @@ impl Shard {
             warn!(%partition, entries = done.index_mended + done.disagreed, "rebuilding index entries from their records");
             self.storage.commit(batch, Durability::Flush).map_err(|failed| self.commit_failed(&failed))?;
         }
-        if !doubtful.is_empty() {
-            // Use the corrected index. The partition is already marked for anti-entropy.
-            let Recomputed { batch, mismatched, .. } = self.leaf_corrections(partition, &doubtful);
-            if mismatched > 0 {
-                self.storage.commit(batch, Durability::Flush).map_err(|failed| self.commit_failed(&failed))?;
-            }
-            done.leaves_mended = mismatched;
-        }
         done.bytes += alone as u64;
-        Ok(done)
-    }
-
-    fn commit_failed(&self, failed: &StorageError) -> ReplicaError {
-        self.enter_read_only(failed);
-        ReplicaError::ReadOnly(failed.to_string())
+        Ok((done, doubtful))
     }
 
     /// Reads a chunk's records up to the first error. Shortens the chunk if a size limit is reached.
-    fn read_scrub_records(&self, partition: PartitionId, after: &Bytes, done: &mut Scrubbed) -> BTreeMap<Bytes, Bytes> {
-        let (first, end) = range_of(partition);
-        let from = if after.is_empty() { Included(&first[..]) } else { Excluded(&after[..]) };
-        let to = match (&done.next, &end) {
-            (Some(last), _) => Included(&last[..]),
-            (None, Some(end)) => Excluded(&end[..]),
-            (None, None) => Unbounded,
-        };
+    fn read_scrub_records(&self, span: &Span, done: &mut Scrubbed) -> BTreeMap<Bytes, Bytes> {
         let (mut records, mut bytes, mut cut) = (BTreeMap::new(), 0, None);
-        for entry in self.storage.scan(Keyspace::Objects, from, to) {
+        for entry in span.through(done.next.as_ref()).scan(&*self.storage, Keyspace::Objects) {
             // The caller reads the remaining records individually.
             let Ok((stored, record)) = entry else { break };
             bytes += record.len();
@@ -286,157 +326,10 @@ impl Shard {
         Ok((digest, hour, Some(index_entry(&digest, &object))))
     }
 
-    /// Reads up to `max` index entries after key `after`, continuing past unreadable ones.
-    fn read_index_chunk(&self, partition: PartitionId, after: &Bytes, max: usize) -> IndexChunk {
-        let (first, end) = range_of(partition);
-        let to = end.as_ref().map_or(Unbounded, |end| Excluded(&end[..]));
-        let (mut listed, mut at) = (IndexChunk::default(), after.clone());
-        loop {
-            let from = |at: &Bytes| if at.is_empty() { Included(first.clone()) } else { Excluded(at.clone()) };
-            let (bound, mut broke) = (from(&at), false);
-            for entry in self.storage.scan(Keyspace::Index, bound.as_ref().map(|key| &key[..]), to) {
-                let Ok((stored, entry)) = entry else {
-                    broke = true;
-                    break;
-                };
-                at = stored.clone();
-                listed.entries.insert(stored, Entry::of(&entry));
-                if listed.entries.len() >= max {
-                    listed.next = Some(at);
-                    return listed;
-                }
-            }
-            if !broke {
-                return listed;
-            }
-            // Find the next key in the objects or the quarantine list.
-            let named = self.next_quarantined_key(partition, &at);
-            let upper = named.as_ref().map_or(to, |named| Excluded(&named[..]));
-            let bound = from(&at);
-            let behind = match self.storage.scan(Keyspace::Objects, bound.as_ref().map(|key| &key[..]), upper).next() {
-                Some(Ok((stored, _))) => Some(stored),
-                Some(Err(_)) => {
-                    listed.gap = true;
-                    None
-                }
-                None => None,
-            };
-            let Some(stored) = behind.or(named) else {
-                listed.cut = listed.gap;
-                return listed;
-            };
-            let entry = match self.storage.get(Keyspace::Index, &stored) {
-                Ok(Some(entry)) => Entry::of(&entry),
-                Ok(None) => Entry::Missing,
-                Err(_) => Entry::Unreadable,
-            };
-            at = stored.clone();
-            listed.entries.insert(stored, entry);
-            if listed.entries.len() >= max {
-                listed.next = Some(at);
-                return listed;
-            }
-        }
-    }
-
-    /// Returns the partition's first quarantined key after `at`.
-    fn next_quarantined_key(&self, partition: PartitionId, at: &Bytes) -> Option<Bytes> {
-        let named =
-            self.health.quarantined().into_iter().filter(|(candidate, stored)| *candidate == partition && stored > at);
-        named.map(|(_, stored)| stored).min()
-    }
-
-    /// Reads a partition's Merkle leaves. Unreadable ones are omitted, so they show up as mismatches.
-    fn leaves(&self, partition: PartitionId) -> Leaves {
-        let (from, end) = range_of(partition);
-        let to = end.as_ref().map_or(Unbounded, |end| Excluded(&end[..]));
-        let leaves = self.storage.scan(Keyspace::Merkle, Included(&from[..]), to).filter_map(Result::ok);
-        let sums = leaves.map(|(leaf, sum)| (leaf, sum.as_ref().try_into().map_or(0, u128::from_le_bytes)));
-        sums.filter(|(_, sum)| *sum != 0).collect()
-    }
-
-    /// Computes a partition's Merkle leaves from the index, excluding the keys in `without`.
-    fn expected_leaves(&self, partition: PartitionId, without: &BTreeSet<Bytes>) -> ExpectedLeaves {
-        let (mut leaves, mut unknown, mut after) = (Leaves::new(), BTreeSet::new(), Bytes::new());
-        loop {
-            let listed = self.read_index_chunk(partition, &after, KEYS);
-            if listed.gap {
-                unknown.extend(0..=u8::MAX);
-            }
-            for (stored, entry) in listed.entries.iter().filter(|(stored, _)| !without.contains(*stored)) {
-                let Some((id, generation)) = name_of(stored) else { continue };
-                let leaf = Place::of(self.grid(), &id, generation).leaf;
-                match entry {
-                    Entry::Valid(digest, hour) => {
-                        let at = leaf_key(partition, self.classes.of(&bucket_prefix_of(stored)), *hour, leaf);
-                        add(&mut leaves, at, leaf_element(stored, digest));
-                    }
-                    Entry::Unreadable | Entry::Missing => drop(unknown.insert(leaf)),
-                }
-            }
-            match listed.next {
-                Some(next) => after = next,
-                None => return ExpectedLeaves { leaves, unknown, cut: listed.cut },
-            }
-        }
-    }
-
-    fn recompute(&self, partition: PartitionId, leaves: &BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
-        self.check_writable()?;
-        let Recomputed { mut batch, mismatched, readable } = self.leaf_corrections(partition, leaves);
-        if readable > 0 {
-            error!(%partition, wrong = readable, "Merkle leaves did not match their objects and were recomputed; \
-                check the disk for lost writes");
-            self.handle_possible_loss(partition, &mut batch)?;
-        }
-        if mismatched > 0 {
-            warn!(%partition, wrong = mismatched, "rewriting Merkle leaves");
-            self.storage.commit(batch, Durability::Flush).map_err(|failed| self.commit_failed(&failed))?;
-        }
-        Ok(mismatched)
-    }
-
-    /// Builds the writes that make these Merkle leaves match the index.
-    fn leaf_corrections(&self, partition: PartitionId, leaves: &BTreeSet<Bytes>) -> Recomputed {
-        let ExpectedLeaves { leaves: sums, unknown, .. } = self.expected_leaves(partition, &BTreeSet::new());
-        let mut done = Recomputed { batch: Batch::new(), mismatched: 0, readable: 0 };
-        for leaf in leaves.iter().filter(|leaf| leaf.last().is_none_or(|number| !unknown.contains(number))) {
-            let sum = sums.get(leaf).copied().unwrap_or_default();
-            let stored = self
-                .storage
-                .get(Keyspace::Merkle, leaf)
-                .map(|stored| stored.map_or(0, |stored| stored.as_ref().try_into().map_or(0, u128::from_le_bytes)));
-            if stored != Ok(sum) {
-                done.batch.put(Keyspace::Merkle, leaf.clone(), sum.to_le_bytes().to_vec());
-                done.mismatched += 1;
-                done.readable += u64::from(stored.is_ok());
-            }
-        }
-        done
-    }
-
-    /// Assigns a new ownership ID, because dots may be lost (I-MINT), and marks the partition for anti-entropy.
-    fn handle_possible_loss(&self, partition: PartitionId, batch: &mut Batch) -> Result<(), ReplicaError> {
+    /// Assigns a new ownership ID, because dots may be lost (I-MINT), and has the partition compared and recounted.
+    pub(super) fn handle_possible_loss(&self, partition: PartitionId, batch: &mut Batch) -> Result<(), ReplicaError> {
         self.identity.renew_ownership_id(partition).map_err(|failed| self.commit_failed(&failed))?;
         self.mark_for_comparison(partition, batch);
-        Ok(())
-    }
-
-    /// Rewrites the Merkle leaves of `keys` without them, for keys whose old contribution is unreadable. Must precede
-    /// other changes to those leaves in `batch`. Does nothing if the partition's keys cannot be enumerated.
-    pub(super) fn rebuild_leaves_without(&self, partition: PartitionId, keys: &BTreeSet<Bytes>, batch: &mut Batch) {
-        let names = keys.iter().filter_map(name_of);
-        let numbers: BTreeSet<u8> =
-            names.map(|(id, generation)| Place::of(self.grid(), &id, generation).leaf).collect();
-        let ExpectedLeaves { leaves: sums, cut, .. } = self.expected_leaves(partition, keys);
-        if cut {
-            return;
-        }
-        let stored = self.leaves(partition);
-        let all: BTreeSet<&Bytes> = stored.keys().chain(sums.keys()).collect();
-        for leaf in all.into_iter().filter(|leaf| leaf.last().is_some_and(|number| numbers.contains(number))) {
-            let sum = sums.get(leaf).copied().unwrap_or_default();
-            batch.put(Keyspace::Merkle, leaf.clone(), sum.to_le_bytes().to_vec());
-        }
+        self.recount(partition)
     }
 }

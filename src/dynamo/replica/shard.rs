@@ -11,7 +11,7 @@
 //! `QUEUE` and `queue_memory` bound the queue; when it is full, writes are rejected before they get a dot. `BATCH`
 //! bounds a batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -20,21 +20,24 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::census::{Census, Contribution, is_flagged};
+use super::bulk::BulkResult;
+use super::census::{Census, Contribution};
 use super::change_log::{Appended, ChangeLogs};
 use super::class::{Classes, bucket_prefix_of};
+use super::derived::Changes;
 use super::gc::GcStates;
 use super::health::Health;
 use super::hints::{HintOp, HintStats, HintWork};
 use super::identity::{Identity, Renewal, WriteBlockReason};
-use super::index::{index_digest, index_entry, needs_pruning, needs_tombstone_gc};
+use super::index::{index_digest, index_entry};
+use super::leaves::{Element, LeafScan};
 use super::observer::{Observers, Reports};
-use super::place::{self, Place};
+use super::place::Place;
 use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
+use super::scan::{ChunkRead, Running};
 use super::shared_commit::{CommitRole, Committer};
-use super::sizes::Size;
 use super::snapshot::Snapshotting;
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::platform::env::{Env, bugs};
@@ -45,7 +48,7 @@ use crate::protocol::causality::{
     self, Fingerprint, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
 };
 use crate::protocol::gc::{Epoch, GcState};
-use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::protocol::merkle::hour_of;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
@@ -170,6 +173,12 @@ pub(super) enum Op {
         request: MergeRequest,
         answer: oneshot::Sender<Merged>,
     },
+    /// Merges neighbouring objects of one partition. `outcome` is final only once `answer` reports the commit.
+    MergeMany {
+        requests: Vec<MergeRequest>,
+        outcome: oneshot::Sender<BulkResult>,
+        answer: oneshot::Sender<Merged>,
+    },
     Mint {
         request: Box<ClientWriteRequest>,
         claim: Claim,
@@ -200,6 +209,7 @@ pub(super) enum Op {
 }
 
 /// One key's state within a batch.
+#[derive(Default)]
 pub(super) struct Loaded {
     pub(super) object: Object,
     /// The stored object's digest and expiry hour, if there is one.
@@ -263,6 +273,8 @@ pub(super) struct Shard {
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) next_keys: Arc<super::list::NextKeys>,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
+    pub(super) chunk_reads: Running<ChunkRead>,
+    pub(super) leaf_scans: Running<LeafScan>,
     /// Record bytes that the current batch has charged to an in-memory store.
     pub(super) uncommitted_bytes: AtomicU64,
     clock: NodeClock,
@@ -302,6 +314,8 @@ impl Shard {
             change_logs: Arc::default(),
             next_keys: Arc::default(),
             recent: Arc::default(),
+            chunk_reads: Running::default(),
+            leaf_scans: Running::default(),
             uncommitted_bytes: AtomicU64::new(0),
             clock,
             era: u64::MAX,
@@ -353,6 +367,10 @@ impl Shard {
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
+                Op::MergeMany { requests, outcome, answer } => {
+                    let _ = outcome.send(self.merge_many(&mut loaded, &requests));
+                    await_commit(answer.into(), true, false);
+                }
                 Op::Mint { request, claim, conditions, early, done } => {
                     match self.apply_client_write(&mut loaded, &mut hints, &request, &claim, conditions) {
                         Ok(coordinated) => {
@@ -470,6 +488,11 @@ impl Shard {
         }
     }
 
+    pub(super) fn commit_failed(&self, failed: &StorageError) -> ReplicaError {
+        self.enter_read_only(failed);
+        ReplicaError::from_commit(failed)
+    }
+
     /// Reads a record, and quarantines the key if the read fails.
     pub(super) fn read(&self, place: &Place) -> Result<Option<Bytes>, ReplicaError> {
         if self.health.is_quarantined(&place.stored) {
@@ -523,21 +546,9 @@ impl Shard {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let found = match self.read(place)? {
-                    None => Loaded {
-                        object: Object::new(),
-                        stored: None,
-                        counted: Contribution::default(),
-                        dirty: None,
-                        unknown: false,
-                    },
-                    Some(record) => {
-                        let digest = digest_of_record(&record);
-                        let object =
-                            decode_object(record).map_err(|error| self.quarantine(place, &error.to_string()))?;
-                        let hour = hour_of(object.horizon());
-                        let counted = Contribution::of(&place.stored, &object);
-                        Loaded { object, stored: Some((digest, hour)), counted, dirty: None, unknown: false }
-                    }
+                    None => Loaded::default(),
+                    Some(record) => Loaded::decode(&place.stored, record)
+                        .map_err(|error| self.quarantine(place, &error.to_string()))?,
                 };
                 Ok(entry.insert(found))
             }
@@ -546,35 +557,22 @@ impl Shard {
 
     /// Loads a quarantined key's object if it is readable after all, or else an empty object. The error may have been
     /// transient, and this may be the only copy of an acknowledged write.
-    fn load_for_recovery(&self, place: &Place) -> Loaded {
+    fn load_for_recovery(&self, place: &Place) -> Result<Loaded, ReplicaError> {
         let entry = self.storage.get(Keyspace::Index, &place.stored);
         let indexed = entry.as_ref().ok().and_then(Option::as_ref).and_then(|entry| index_digest(entry));
-        if entry.as_ref().map_or(true, |entry| entry.as_deref().is_some_and(is_flagged)) {
-            // It is not known whether the census has counted the object.
-            self.census.restart(place.partition);
-        }
         let record = self.storage.get(Keyspace::Objects, &place.stored);
-        let lost = !matches!(record, Ok(None));
-        if let Ok(Some(record)) = record {
-            let digest = digest_of_record(&record);
-            if let Ok(object) = decode_object(record) {
-                let actual = (digest, hour_of(object.horizon()));
-                // If index and record disagree, the leaf could reflect either, so rebuild it.
-                let unknown = indexed.is_some_and(|indexed| indexed != actual);
-                let counted = Contribution { tombstone: None, size: Size::of(&place.stored, &object) };
-                return Loaded { object, stored: (!unknown).then_some(actual), counted, dirty: None, unknown };
-            }
+        if matches!((&entry, &record), (Ok(None), Ok(None))) {
+            return Ok(Loaded::default());
         }
-        // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
-        let size = entry.iter().flatten().map(|entry| Size::of_entry(entry)).next().unwrap_or_default();
-        let unknown = indexed.is_none() && !matches!((entry, lost), (Ok(None), false));
-        Loaded {
-            object: Object::new(),
-            stored: indexed,
-            counted: Contribution { tombstone: None, size },
-            dirty: None,
-            unknown,
-        }
+        let found = match record.ok().flatten().and_then(|record| Loaded::decode(&place.stored, record).ok()) {
+            Some(found) if indexed.is_none() || indexed == found.stored => return Ok(found),
+            // If index and record disagree, the leaf could reflect either, so rebuild it.
+            Some(found) => Loaded { stored: None, unknown: true, ..found },
+            // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
+            None => Loaded { stored: indexed, unknown: indexed.is_none(), ..Loaded::default() },
+        };
+        self.recount(place.partition)?;
+        Ok(found)
     }
 
     pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
@@ -640,7 +638,7 @@ impl Shard {
         let is_recovery = request.cause == MergeCause::Mend;
         let first = is_recovery && !loaded.contains_key(&place.stored);
         if first {
-            let found = self.load_for_recovery(place);
+            let found = self.load_for_recovery(place)?;
             // Check before exposing the object to the rest of the batch, so that a failure leaves the key quarantined.
             self.check_rollback(place, &found.object, incoming.context())?;
             loaded.insert(place.stored.clone(), found);
@@ -825,73 +823,49 @@ impl Shard {
         Ok(VersionedWrite { object, record, digest, dot: minted.dot, replayed: false, epoch })
     }
 
-    /// Moves buckets between Merkle trees if a write has a new placement class. Returns false in the common case that
-    /// everything uses the default class.
-    fn reclassify_buckets(&self, loaded: &BTreeMap<Bytes, Loaded>, batch: &mut Batch) -> bool {
-        let dirty = loaded.iter().filter_map(|(stored, entry)| Some((stored, entry.dirty.as_ref()?.class)));
-        if self.classes.is_empty() && dirty.clone().all(|(_, class)| class == 0) {
-            return false;
-        }
-        // Move each bucket at most once per batch; the last class wins.
-        let wanted: BTreeMap<Bytes, u16> = dirty.map(|(stored, class)| (bucket_prefix_of(stored), class)).collect();
-        for (front, class) in wanted {
-            self.classes.reclassify(&*self.storage, self.grid(), &front, class, batch);
-        }
-        true
-    }
-
-    /// Extends `batch` with the object, index entry and Merkle delta of each changed key.
-    pub(super) fn batch_of(&self, loaded: BTreeMap<Bytes, Loaded>, mut batch: Batch) -> Batch {
-        let hung = self.reclassify_buckets(&loaded, &mut batch);
-        let mut unknown: BTreeMap<PartitionId, BTreeSet<Bytes>> = BTreeMap::new();
-        for (stored, entry) in loaded.iter().filter(|(_, entry)| entry.unknown) {
-            if let Some(Dirty { partition, .. }) = entry.dirty {
-                unknown.entry(partition).or_default().insert(stored.clone());
+    /// Moves buckets between Merkle trees if a write has a new placement class. A bucket's first key decides.
+    fn reclassify_buckets(&self, loaded: &BTreeMap<Bytes, Loaded>, batch: &mut Batch) {
+        let mut last: Option<Bytes> = None;
+        for (stored, entry) in loaded {
+            if let Some(Dirty { partition, class, .. }) = entry.dirty
+                && !last.as_ref().is_some_and(|front| stored.starts_with(front))
+            {
+                self.begin_move(partition, last.insert(bucket_prefix_of(stored)).clone(), class, batch);
             }
         }
-        for (partition, keys) in unknown {
-            self.rebuild_leaves_without(partition, &keys, &mut batch);
-        }
+    }
+
+    /// Extends `batch` with the object, index entry and derived rows of each changed key.
+    pub(super) fn batch_of(&self, loaded: BTreeMap<Bytes, Loaded>, mut batch: Batch) -> Batch {
+        self.reclassify_buckets(&loaded, &mut batch);
+        let mut changes = Changes::new(self, batch);
         let now = self.env.clock.now();
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
-            self.census.record_change(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
-            let class = if hung { self.classes.of(&bucket_prefix_of(&stored)) } else { 0 };
-            let leaf_at = |hour| place::leaf_key(partition, class, hour, leaf);
-            let before = entry.stored.map(|(digest, hour)| (hour, leaf_element(&stored, &digest)));
-            let horizon = entry.object.horizon();
-            let after = record.as_ref().map(|(_, digest)| (hour_of(horizon), leaf_element(&stored, digest)));
-            match (before, after) {
-                (Some((hour, old)), Some((same, new))) if hour == same => {
-                    batch.add(Keyspace::Merkle, leaf_at(hour), new.wrapping_sub(old));
-                }
-                (before, after) => {
-                    if let Some((hour, old)) = before {
-                        batch.add(Keyspace::Merkle, leaf_at(hour), old.wrapping_neg());
-                    }
-                    if let Some((hour, new)) = after {
-                        batch.add(Keyspace::Merkle, leaf_at(hour), new);
-                    }
-                }
+            changes.replace(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
+            if entry.unknown {
+                changes.doubt_leaves(partition, &stored);
+            }
+            if let Some((digest, hour)) = entry.stored {
+                changes.add_to_leaf(partition, &stored, Element::new(&stored, leaf, &digest, hour).negated());
             }
             match record {
                 Some((record, digest)) => {
-                    if needs_tombstone_gc(&entry.object) || needs_pruning(&entry.object) {
-                        self.gc_states.flag_candidates(partition);
-                    }
+                    let hour = hour_of(entry.object.horizon());
+                    changes.add_to_leaf(partition, &stored, Element::new(&stored, leaf, &digest, hour));
                     self.next_keys.forget(partition, &stored);
-                    batch.put(Keyspace::Index, stored.clone(), index_entry(&digest, &entry.object));
+                    changes.batch.put(Keyspace::Index, stored.clone(), index_entry(&digest, &entry.object));
                     self.metrics.replica.bytes_written.inc_by(record.len() as u64);
-                    batch.put(Keyspace::Objects, stored, record);
+                    changes.batch.put(Keyspace::Objects, stored, record);
                 }
                 None => {
-                    batch.delete(Keyspace::Index, stored.clone());
-                    batch.delete(Keyspace::Objects, stored);
+                    changes.batch.delete(Keyspace::Index, stored.clone());
+                    changes.batch.delete(Keyspace::Objects, stored);
                 }
             }
         }
-        batch
+        changes.into_batch()
     }
 }
 
@@ -911,6 +885,17 @@ fn replay(
 }
 
 impl Loaded {
+    pub(super) fn decode(stored: &[u8], record: Bytes) -> Result<Self, impl std::error::Error + use<>> {
+        let digest = digest_of_record(&record);
+        decode_object(record).map(|object| Self {
+            stored: Some((digest, hour_of(object.horizon()))),
+            counted: Contribution::of(stored, &object),
+            object,
+            dirty: None,
+            unknown: false,
+        })
+    }
+
     /// Replaces the object, or deletes it if empty. Returns the new record size.
     pub(super) fn put(&mut self, object: Object, place: &Place, class: u16) -> usize {
         self.object = object;

@@ -40,6 +40,11 @@ pub(super) fn text(node: &NodeState) -> String {
 
 fn update_storage_metrics(node: &NodeState) {
     node.metrics.upkeep.store_damaged.set(node.replica.file_damage().is_some().into());
+    node.metrics.upkeep.longest_job.set(node.replica.longest_job().as_secs_f64());
+    node.metrics
+        .upkeep
+        .uncounted_partitions
+        .set(node.replica.uncounted_partitions().len().try_into().unwrap_or(i64::MAX));
     if let Some(stats) = node.replica.storage().figures() {
         let (metrics, number) = (&node.metrics.store, |n: u64| i64::try_from(n).unwrap_or(i64::MAX));
         metrics.tables.set(number(stats.tables));

@@ -7,7 +7,6 @@ use tracing::debug;
 
 use super::{GcBacklog, Inner, Reaper, gc_coordinator};
 use crate::dynamo::repair::pacer::Priority;
-use crate::dynamo::replica::ReplicaError;
 use crate::protocol::types::{Bucket, PartitionId, Wall};
 
 /// Delay before continuing the count of a partition whose index could not be read.
@@ -38,32 +37,23 @@ impl Reaper {
         layout.grid().partitions().filter_map(current).collect()
     }
 
-    /// Counts each partition's tombstones and sizes after a start, and again whenever the replica has lost track of them.
+    /// Runs the scans that the census needs: of the tombstones after a start, and of all keys after an upgrade or damage.
     pub(super) async fn run_census(self) {
-        let Inner { env, replica, .. } = &*self.inner;
+        let Inner { env, replica, worker, .. } = &*self.inner;
+        let rest = |worked| worker.rest_or_pause(Priority::High, worked);
         loop {
             let mut has_failed = false;
-            for partition in replica.wait_for_uncounted_partitions().await {
-                if let Err(error) = self.count_partition(partition).await {
-                    debug!(%partition, fault = %error, "cannot count tombstones; will retry");
+            for partition in replica.uncounted_partitions() {
+                worker.wait_if_paused().await;
+                if let Err(error) = replica.complete_census(partition, rest).await {
+                    debug!(%partition, fault = %error, "cannot count a partition's keys; will retry");
                     has_failed = true;
                 }
             }
             if has_failed {
                 env.clock.sleep(RETRY_DELAY).await;
-            }
-        }
-    }
-
-    async fn count_partition(&self, partition: PartitionId) -> Result<(), ReplicaError> {
-        let Inner { env, replica, worker, .. } = &*self.inner;
-        loop {
-            worker.wait_if_paused().await;
-            let began = env.clock.now();
-            let has_more = replica.continue_census(partition).await?;
-            worker.rest(Priority::High, env.clock.now().since(began)).await;
-            if !has_more {
-                return Ok(());
+            } else {
+                replica.wait_for_uncounted_partition().await;
             }
         }
     }

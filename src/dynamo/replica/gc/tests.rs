@@ -1,7 +1,7 @@
 //! Tests of the effects and durability of each tombstone GC step on a simulated disk.
 
 use super::super::audit;
-use super::super::index::GcFlags;
+
 use super::super::tests::{TestReplica, disk, place, start_replica, start_with_bug};
 use super::super::{MergeCause, MergeRequest};
 use super::*;
@@ -439,8 +439,7 @@ async fn gc_scan_finds_tombstones_and_applies_grace_period() {
     node.delete("b").await;
     let partition = place("b").partition;
     let entry = |key: &str| node.replica.storage().get(Keyspace::Index, &place(key).stored).unwrap().unwrap();
-    assert_eq!(gc_flags(&entry("b")), Some(GcFlags { deletion: true, crowded: false }));
-    assert_eq!(gc_flags(&entry("a")), None);
+    assert_eq!([entry("a")[17] >> 7, entry("b")[17] >> 7], [0, 1], "earlier releases need the GC flag");
     let found = |before| node.replica.deletions(partition, Bytes::new(), before, Some(4), Arc::new(|_| true));
     let all = found(Wall(u64::MAX)).await.unwrap();
     assert_eq!(all.ripe.iter().map(|listed| &listed.stored).collect::<Vec<_>>(), [&place("b").stored]);
