@@ -33,7 +33,7 @@ use super::recovery::merge_requests;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, Quarantined, Replica, ReplicaError};
+use crate::dynamo::replica::{MergeCause, Quarantined, Replica, ReplicaError, bucket_of, end_of_bucket};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
@@ -42,7 +42,7 @@ use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::sync::PendingTransfer;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, PartitionId, StoreId};
+use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
@@ -369,12 +369,15 @@ impl Transfers {
         source: StoreId,
         layout: u64,
         is_first: bool,
-        page: Page,
+        mut page: Page,
     ) -> Result<Option<Bytes>, TransferError> {
         let Inner { replica, metrics, env, .. } = &*self.inner;
         let failed = |reason: String| {
             TransferError::Failed(format!("transfer from {}: {reason}", self.inner.layout_manager.name(source)))
         };
+        if let Some(snapshot) = self.inner.layout_manager.snapshot() {
+            skip_unmoved_buckets(&snapshot, partition, &mut page);
+        }
         let Page { entries, next, unreadable, acked, epoch, sealed, lesson } = page;
         if !self.is_source_ready(acked, layout) {
             return Err(TransferError::NotYet);
@@ -451,6 +454,23 @@ impl Transfers {
             }
         }
         missing
+    }
+}
+
+/// Removes the buckets that keep their replicas from a page, and moves its cursor past the rest of such a bucket. A later
+/// layout that moves one needs a transfer of its own.
+fn skip_unmoved_buckets(snapshot: &LayoutSnapshot, partition: PartitionId, page: &mut Page) {
+    let stays = |bucket: Bucket| snapshot.chain.keeps_replicas(partition, Some(&bucket));
+    let mut last: Option<(String, bool)> = None;
+    page.entries.retain(|entry| {
+        let name = &entry.target.bucket;
+        last.take_if(|(other, _)| other != name);
+        !last.get_or_insert_with(|| (name.clone(), Bucket::or_hidden(name).is_ok_and(stays))).1
+    });
+    if let Some(next) = &mut page.next
+        && bucket_of(next).is_some_and(stays)
+    {
+        *next = end_of_bucket(next);
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) fn bucket_name_of(stored: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the bucket of a storage key or bucket prefix.
-pub(super) fn bucket_of(stored: &[u8]) -> Option<Bucket> {
+pub(crate) fn bucket_of(stored: &[u8]) -> Option<Bucket> {
     Bucket::or_hidden(std::str::from_utf8(bucket_name_of(stored)?).ok()?).ok()
 }
 

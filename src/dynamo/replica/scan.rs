@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::class::prefix_end;
+use super::class::{bucket_prefix_of, prefix_end};
 use super::place::range_of;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
@@ -91,6 +91,11 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
 /// Returns the end of the keys that start with `prefix`. No stored key has a prefix that is all ones.
 pub(super) fn end_of(prefix: &[u8]) -> Bytes {
     prefix_end(prefix).unwrap_or_default().into()
+}
+
+/// Returns the position between the bucket of a storage key and the next bucket.
+pub(crate) fn end_of_bucket(stored: &Bytes) -> Bytes {
+    end_of(&bucket_prefix_of(stored))
 }
 
 /// The size at which a chunk ends.
