@@ -28,6 +28,8 @@ mod embedding;
 mod feed_mirror;
 mod fleet;
 mod hints;
+#[cfg(feature = "rocksdb")]
+mod large_stores;
 mod layouts;
 mod leaks;
 mod library;

@@ -1,0 +1,112 @@
+//! A RocksDB store that counts reads, and lets a test act between the steps of a scan.
+
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use quorate::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::storage::{Batch, Change, Committed, Durability, Entry, Keyspace, Storage, StorageError};
+
+/// Work on records and index entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) reads: u64,
+    /// The reads on a thread that also commits writes.
+    pub(super) blocking_reads: u64,
+    /// The reads that were not part of a scan.
+    pub(super) lookups: u64,
+    pub(super) single_deletes: u64,
+}
+
+type Hook = Arc<dyn Fn() + Send + Sync>;
+
+pub(super) struct Store {
+    pub(super) rocks: RocksStorage,
+    counts: Mutex<Counts>,
+    /// Commits of objects or derived rows after which nothing more reaches the disk, as if the process were killed.
+    pub(super) steps_left: AtomicU64,
+    /// Runs after a reader thread has begun a scan, which therefore misses any write that the hook makes.
+    pub(super) during_scans: Mutex<Option<Hook>>,
+}
+
+fn is_on_thread(prefix: &str) -> bool {
+    std::thread::current().name().is_some_and(|name| name.starts_with(prefix))
+}
+
+impl Store {
+    pub(super) fn open(directory: &Path) -> Arc<Self> {
+        let rocks = RocksStorage::open(directory, &RocksOptions::default()).unwrap();
+        Arc::new(Self { rocks, counts: Mutex::default(), steps_left: u64::MAX.into(), during_scans: Mutex::default() })
+    }
+
+    /// Returns the counts since the last call.
+    pub(super) fn take_counts(&self) -> Counts {
+        std::mem::take(&mut self.counts.lock().unwrap())
+    }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.steps_left.load(SeqCst) == 0
+    }
+
+    fn count_read(&self, keyspace: Keyspace, is_lookup: bool) {
+        if matches!(keyspace, Keyspace::Objects | Keyspace::Index) {
+            let mut counts = self.counts.lock().unwrap();
+            counts.reads += 1;
+            counts.blocking_reads += u64::from(is_on_thread("storage-"));
+            counts.lookups += u64::from(is_lookup);
+        }
+    }
+
+    fn admit(&self, batch: &Batch) -> Result<(), StorageError> {
+        if self.is_killed() {
+            return Err(StorageError::Io("killed".into()));
+        }
+        let changes = || batch.changes().iter();
+        self.steps_left.fetch_sub(changes().any(|change| matches!(change, Change::Add(..))).into(), SeqCst);
+        let deletes = changes().filter(|change| matches!(change, Change::Delete(Keyspace::Objects, _)));
+        self.counts.lock().unwrap().single_deletes += deletes.count() as u64;
+        Ok(())
+    }
+}
+
+impl Storage for Store {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.count_read(keyspace, true);
+        self.rocks.get(keyspace, key)
+    }
+
+    fn scan<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        let entries = self.rocks.scan(keyspace, from, to);
+        let hook = self.during_scans.lock().unwrap().clone();
+        if let Some(hook) = hook.filter(|_| is_on_thread("reader-")) {
+            hook();
+        }
+        Box::new(entries.inspect(move |_| self.count_read(keyspace, false)))
+    }
+
+    fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
+        self.admit(&batch)?;
+        self.rocks.commit(batch, durability)
+    }
+
+    fn flush(&self) -> Result<Committed, StorageError> {
+        self.rocks.flush()
+    }
+
+    fn commit_with_range_deletes(
+        &self,
+        ranges: &[(Keyspace, Bytes, Bytes)],
+        batch: Batch,
+        durability: Durability,
+    ) -> Result<Committed, StorageError> {
+        self.admit(&batch)?;
+        self.rocks.commit_with_range_deletes(ranges, batch, durability)
+    }
+}
