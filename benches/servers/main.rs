@@ -1,7 +1,8 @@
 //! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable`, `counters`, `ranges` and `cost`.
+//! `linearizable`, `counters`, `ranges`, `cost` and `growth`.
 //!
-//! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
+//! They can measure any build, because they use the `quorate` library only to seed the stores of `growth`.
+//! `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
 mod callgrind;
@@ -14,6 +15,7 @@ mod counters;
 #[path = "../../tests/support/faults.rs"]
 #[allow(dead_code, reason = "the tests use further faults")]
 mod faults;
+mod growth;
 mod hints;
 mod join;
 mod launch;
@@ -102,6 +104,17 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
+    /// Measure background work on two stores, one ten times as large as the other
+    Growth {
+        /// Compare with this binary, on the smaller store
+        #[arg(long, value_name = "FILE")]
+        baseline: Option<PathBuf>,
+        /// Run only these parts
+        #[arg(long, value_delimiter = ',')]
+        part: Vec<growth::Part>,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -111,13 +124,15 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Release { options, .. }
         | Benchmark::Scale { options, .. }
         | Benchmark::Cost { options, .. }
+        | Benchmark::Growth { options, .. }
         | Benchmark::Join(options)
         | Benchmark::Hints(options)
         | Benchmark::Linearizable(options)
         | Benchmark::Counters(options)
         | Benchmark::Ranges(options) => (options, false),
     };
-    check_disk_space(match benchmark {
+    check_disk_space(match &benchmark {
+        Benchmark::Growth { part, .. } => growth::disk_gb(options, part),
         _ if options.quick => 2.0,
         Benchmark::Counters(_) | Benchmark::Ranges(_) | Benchmark::Cost { .. } | Benchmark::Sick { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
@@ -135,6 +150,9 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Counters(_) => counters::run(options, &report).await?,
         Benchmark::Ranges(_) => ranges::run(options, &report).await?,
         Benchmark::Cost { baseline, .. } => cost::run(options, baseline.as_deref(), &report).await?,
+        Benchmark::Growth { baseline, part, .. } => {
+            growth::run(options, baseline.as_deref(), part, &mut report).await?
+        }
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

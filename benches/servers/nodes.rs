@@ -18,7 +18,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(90);
 const IDLE_DEADLINE: Duration = Duration::from_secs(20);
 /// Share of a core below which a node counts as idle.
-const IDLE_CPU: f64 = 0.05;
+pub(crate) const IDLE_CPU: f64 = 0.05;
 
 /// A server process. Dropping it kills the process and removes its data.
 struct Server {
@@ -106,6 +106,16 @@ impl Nodes {
         Ok(())
     }
 
+    /// Kills the nodes after the first `count`, and removes their data.
+    pub(crate) fn truncate(&mut self, count: usize) {
+        self.servers.truncate(count);
+    }
+
+    /// Returns a node's working directory.
+    pub(crate) fn dir(&self, node: usize) -> &Path {
+        self.servers[node].dir.path()
+    }
+
     /// Returns a node's process ID, unless it has been killed.
     pub(crate) fn pid(&self, node: usize) -> Option<u32> {
         self.servers[node].child.as_ref().map(Child::id)
@@ -122,6 +132,16 @@ impl Nodes {
 
     /// Shuts all nodes down cleanly, and starts them on their data with `new` in place of the arguments `old`.
     pub(crate) async fn restart_all_with(&mut self, old: &str, new: &str) -> Result<()> {
+        self.stop_all().await?;
+        for server in &mut self.servers {
+            server.arguments = server.arguments.replace(old, new);
+            server.start(&self.program)?;
+        }
+        Ok(())
+    }
+
+    /// Shuts all nodes down cleanly.
+    pub(crate) async fn stop_all(&mut self) -> Result<()> {
         // A node that has already stopped needs no signal.
         for child in self.servers.iter_mut().filter_map(|server| server.child.as_mut()) {
             if child.try_wait()?.is_none() {
@@ -134,9 +154,8 @@ impl Nodes {
                 sleep(POLL_INTERVAL).await;
             }
             server.kill();
-            server.arguments = server.arguments.replace(old, new);
         }
-        self.servers.iter_mut().try_for_each(|server| server.start(&self.program))
+        Ok(())
     }
 
     pub(crate) fn check_running(&mut self) -> Result<()> {

@@ -86,7 +86,7 @@ impl Client {
         owners["owners"][0]["node"].as_str().map(str::to_owned).ok_or_else(|| RequestError::unexpected(&owners))
     }
 
-    fn quorate(&mut self) -> Result<&mut Socket, RequestError> {
+    pub(super) fn quorate(&mut self) -> Result<&mut Socket, RequestError> {
         match self {
             Self::Quorate(socket) => Ok(socket),
             _ => Err(RequestError::unexpected("only Quorate has this request")),

@@ -7,6 +7,8 @@ mod http;
 mod redis;
 mod socket;
 
+use bytes::Bytes;
+
 pub(crate) use socket::RequestError;
 use socket::Socket;
 
@@ -46,6 +48,11 @@ impl Client {
             Self::EtcdJson(socket) => etcd::put_json(socket, key, value).await,
             Self::Redis(socket) => redis::set(socket, key, value, 1).await,
         }
+    }
+
+    /// Sends any request to a Quorate node, and returns the body of a 2xx response.
+    pub(crate) async fn request(&mut self, method: &str, path: &str, body: &[u8]) -> Result<Bytes, RequestError> {
+        http::call(self.quorate()?, method, path, body).await
     }
 
     /// Reads a key and checks that its value has `size` bytes.
