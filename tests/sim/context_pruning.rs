@@ -194,7 +194,9 @@ async fn while_an_owner_lags(time: SimTime, broken: Option<&'static str>) -> Vec
     overwrite(&cluster, second, "new", Level::Quorum).await;
     time.sleep(10 * SECOND).await;
     cluster.net().heal();
-    time.sleep(10 * MINUTE).await;
+    // An earlier round could leave too few unused entries for a second one.
+    prune_in_one_round(&cluster, 6 * MINUTE).await;
+    time.sleep(4 * MINUTE).await;
     let read_back = read_values(&cluster, second).await;
     cluster.end();
     read_back

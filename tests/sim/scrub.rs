@@ -116,8 +116,10 @@ fn scrub_rebuilds_index_and_leaves_and_resyncs_unidentifiable_keys() {
             let leaves: Vec<Bytes> = storage
                 .scan(Keyspace::Merkle, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded)
                 .map(|leaf| leaf.unwrap().0)
+                // Only a start reads and rewrites the row that marks the census as present.
+                .filter(|row| row[..] != *b"\xffv1")
                 .collect();
-            // First corrupt only index entries and leaves, which can be rebuilt locally.
+            // First corrupt only index entries, leaves and bucket sizes, which can be rebuilt locally.
             for key in keys.iter().skip(3).step_by(20) {
                 assert!(cluster.damage_entry(2, Keyspace::Index, key));
             }

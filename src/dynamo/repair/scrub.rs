@@ -372,6 +372,8 @@ impl Scrub {
                 None => break,
             }
         }
+        let rest = |worked| worker.rest_or_pause(Priority::Low, worked);
+        replica.retry_if_overloaded(|| replica.scrub_census(partition, rest)).await?;
         if gap {
             return Ok(true);
         }
@@ -380,7 +382,7 @@ impl Scrub {
         if suspects.is_empty() {
             return Ok(false);
         }
-        let rest = |worked| worker.rest_or_pause(Priority::Low, worked);
+
         let mismatched =
             replica.retry_if_overloaded(|| replica.recompute_paced(partition, suspects.clone(), rest)).await?;
         metrics.scrub.leaves.inc_by(mismatched);

@@ -58,6 +58,33 @@ impl Replica {
         }
     }
 
+    /// Reads the rows of a partition's census, and starts a recount if one is damaged. Calls `rest` with the time of each
+    /// step but the last.
+    pub(crate) async fn scrub_census<R: Future<Output = ()>>(
+        &self,
+        partition: PartitionId,
+        rest: impl Fn(Duration) -> R,
+    ) -> Result<(), ReplicaError> {
+        for table in [Table::Sizes, Table::Due] {
+            let mut after = Bytes::new();
+            loop {
+                let began = self.inner.clock.now();
+                let span = table.span(&Span::of(partition)).after(&after);
+                let read =
+                    move |storage: &dyn Storage| span.read(storage, Keyspace::Merkle, Limit::keys(KEYS_PER_STEP));
+                match self.run_read(partition, read).await? {
+                    Ok(Chunk { next: Some(next), .. }) => after = next,
+                    Ok(_) => break,
+                    Err(error) => {
+                        return self.run(partition, move |shard| shard.recount_after(partition, &error)).await?;
+                    }
+                }
+                rest(self.inner.clock.now().since(began)).await;
+            }
+        }
+        Ok(())
+    }
+
     async fn count_objects(&self, partition: PartitionId, after: Bytes) -> Result<(), ReplicaError> {
         let step = self.scan_step(Span::of(partition).after(&after), read_contributions, move |shard, chunk| {
             shard.check_writable()?;
@@ -139,10 +166,16 @@ impl Shard {
         partition: PartitionId,
         result: Result<T, StorageError>,
     ) -> Result<T, ReplicaError> {
-        if matches!(result, Err(StorageError::Corrupt { .. })) {
-            self.recount(partition)?;
+        if let Err(error) = &result {
+            self.recount_after(partition, error)?;
         }
         Ok(result?)
+    }
+
+    fn recount_after(&self, partition: PartitionId, error: &StorageError) -> Result<(), ReplicaError> {
+        // A corrupt block stays in its file until a salvage, so every later read would start another recount.
+        let needs_salvage = self.storage.maintenance().is_some_and(|files| files.damage().is_some());
+        if matches!(error, StorageError::Corrupt { .. }) && !needs_salvage { self.recount(partition) } else { Ok(()) }
     }
 
     fn replace_doubted_leaves(&self, partition: PartitionId, sums: &LeafSums) -> Result<(), ReplicaError> {
