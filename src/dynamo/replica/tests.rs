@@ -394,6 +394,10 @@ async fn recovery_keeps_a_decodable_record_despite_a_stale_index() {
     assert_eq!(node.replica.read(place("k")).await, Err(ReplicaError::Damaged));
     node.merge("k", &Object::new(), MergeCause::Mend).await.unwrap();
     assert_eq!(node.object("k").await, written, "this is the only copy of an acknowledged write");
+    // The leaf is recomputed in the background, also after a restart.
+    disk.kill();
+    let node = start_replica(&disk);
+    node.replica.complete_census(place("k").partition, leaves::no_rest).await.unwrap();
     let grid = crate::protocol::ring::Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
 }
@@ -625,7 +629,7 @@ async fn stored_merkle_leaves_match_the_records() {
         *leaf = leaf.wrapping_add(crate::protocol::merkle::leaf_element(&stored, &digest));
     }
     assert_eq!(wanted.values().filter(|sum| **sum != 0).count(), wanted.len());
-    for entry in storage.scan(Keyspace::Merkle, Bound::Unbounded, Bound::Unbounded) {
+    for entry in storage.scan(Keyspace::Merkle, Bound::Unbounded, Bound::Excluded(census::ROWS)) {
         let (leaf, sum) = entry.unwrap();
         assert_eq!(wanted.remove(&leaf), Some(u128::from_le_bytes(sum[..].try_into().unwrap())));
     }
