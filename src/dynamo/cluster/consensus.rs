@@ -32,7 +32,7 @@ use crate::protocol::ring::risk::Pledge;
 use crate::protocol::ring::{Chain, Layout};
 use crate::protocol::types::StoreId;
 
-/// Timeout of one request to an acceptor.
+/// Timeout of one request to an acceptor. It grows as a proposal goes on, in case a majority is slow.
 pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Result of a layout proposal that reached a decision.
@@ -139,7 +139,13 @@ impl LayoutManager {
             (proposer, ProposalGuard::begin(self, decision))
         };
         let (mut proposer, mut guard) = begin();
-        let deadline = inner.env.clock.now() + timeout;
+        let began = inner.env.clock.now();
+        let deadline = began + timeout;
+        let call = |store: &StoreId, request: &Request| {
+            let now = inner.env.clock.now();
+            let timeout = (now.since(began) / 2).min(deadline.since(now)).max(RPC_TIMEOUT);
+            self.call_acceptor(*store, request.clone(), timeout)
+        };
         let backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(1) };
         let mut attempt = 0;
         let mut request: Option<Request> = proposer.request();
@@ -151,14 +157,14 @@ impl LayoutManager {
             }
             let mut pending: FuturesUnordered<BoxFuture<'static, (StoreId, Option<Reply>)>> = FuturesUnordered::new();
             if let Some(request) = &request {
-                pending.extend(stores.iter().map(|store| self.call_acceptor(*store, request.clone())));
+                pending.extend(stores.iter().map(|store| call(store, request)));
             }
             let mut over = None;
             while let Some((from, reply)) = pending.next().await {
                 match reply.map_or(ProposerStep::Wait, |reply| proposer.on_reply(from, reply)) {
                     ProposerStep::Wait => {}
                     ProposerStep::Send(request) => {
-                        pending.extend(stores.iter().map(|store| self.call_acceptor(*store, request.clone())));
+                        pending.extend(stores.iter().map(|store| call(store, &request)));
                     }
                     ProposerStep::Beaten { .. } => break,
                     ProposerStep::Over(outcome) => {
@@ -240,14 +246,18 @@ impl LayoutManager {
         }
     }
 
-    fn call_acceptor(&self, store: StoreId, request: Request) -> BoxFuture<'static, (StoreId, Option<Reply>)> {
+    fn call_acceptor(
+        &self,
+        store: StoreId,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'static, (StoreId, Option<Reply>)> {
         let this = self.clone();
         Box::pin(async move {
             if store == this.inner.me {
                 return (store, this.vote(&request).await.ok());
             }
-            let call =
-                this.inner.peers.call(store, RequestBody::Decide(WirePaxosRequest::from(&request)), 0, RPC_TIMEOUT);
+            let call = this.inner.peers.call(store, RequestBody::Decide(WirePaxosRequest::from(&request)), 0, timeout);
             let reply = match call.await.map(|reply| reply.tell) {
                 Ok(Some(ReplyBody::Decided(wire))) => wire.reply(request.decision()).ok(),
                 _ => None,

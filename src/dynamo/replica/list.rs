@@ -2,7 +2,7 @@
 //!
 //! A bucket's keys form one ordered range per partition, and a listing merges these ranges. Each is read in chunks of
 //! about its expected share. No iterator stays open between chunks, and a job yields the storage thread after
-//! [`SCANNED`] entries or [`BYTES`] of records. A listing costs one seek per partition, except those
+//! [`SCANNED`] entries, [`BYTES`] of records or [`JOB_TIME`]. A listing costs one seek per partition, except those
 //! that `next_keys` knows to have no key in it.
 //!
 //! The index is enough for most keys ([`ListVisibility`]). Objects that must be read are not added to the record cache.
@@ -15,6 +15,7 @@ mod range;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
@@ -26,6 +27,7 @@ use super::index::{ListVisibility, has_expired, index_visibility};
 use super::place::Place;
 use super::shard::{Op, Shard};
 use super::{Replica, ReplicaError};
+use crate::platform::env::Clock;
 use crate::platform::storage::Keyspace;
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::quorum::list::{Merge, MergeStep};
@@ -39,6 +41,8 @@ const READ_COSTS: usize = if cfg!(test) { 1 } else { 16 };
 const MAX_SKIPPED: usize = 32;
 /// Maximum record bytes read per storage job.
 const BYTES: usize = 1 << 20;
+/// Time after which a storage job ends, so that writes wait for few reads of a slow disk.
+const JOB_TIME: Duration = Duration::from_millis(10);
 
 /// Parameters of a local key listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,7 +141,12 @@ impl Replica {
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
         let (mut keys, mut bytes, mut loaded_bytes) = (Vec::new(), 0, 0);
+        // On a slow disk, the merge must leave time to reach every partition, and then to load the first keys' records.
+        let began = self.inner.clock.now();
+        let defer_records_at = began + deadline.since(began) / 4;
+        let load_records_at = if wanted.records { began + deadline.since(began) / 2 } else { deadline };
         loop {
+            let merge_until = if keys.is_empty() { deadline } else { load_records_at };
             match merge.advance() {
                 MergeStep::Done => {
                     listing.whole = end;
@@ -153,7 +162,7 @@ impl Replica {
                         break;
                     }
                 }
-                MergeStep::Wants(_) if self.inner.clock.now() >= deadline => {
+                MergeStep::Wants(_) if self.inner.clock.now() >= merge_until => {
                     listing.whole = merge.reached().cloned();
                     break;
                 }
@@ -162,9 +171,8 @@ impl Replica {
                         (index, streams[index], merge.complete_up_to(index).cloned().unwrap_or_default())
                     };
                     let requested = wants.into_iter().map(chunk_request).collect();
-                    let records = wanted.records && loaded_bytes < wanted.bytes;
                     let mut query = wanted.clone();
-                    query.query.records = records;
+                    query.query.records &= loaded_bytes < wanted.bytes && self.inner.clock.now() < defer_records_at;
                     for (at, read) in self.read_list_chunks(requested, &query, (piece, end.as_ref())).await? {
                         match read {
                             Ok((keys, whole)) => {
@@ -256,14 +264,20 @@ fn query_prefix(partition: PartitionId, wanted: &RangeQuery) -> Bytes {
 }
 
 /// The remaining work budget of one storage job.
-struct JobBudget {
+struct JobBudget<'a> {
     entries: usize,
     bytes: usize,
+    clock: &'a dyn Clock,
+    until: Mono,
 }
 
-impl JobBudget {
+impl<'a> JobBudget<'a> {
+    fn start(clock: &'a dyn Clock) -> Self {
+        Self { entries: SCANNED, bytes: BYTES, clock, until: clock.now() + JOB_TIME }
+    }
+
     fn is_spent(&self) -> bool {
-        self.entries == 0 || self.bytes == 0
+        self.entries == 0 || self.bytes == 0 || self.clock.now() >= self.until
     }
 }
 
@@ -274,7 +288,7 @@ impl Shard {
         wanted: &RangeQuery,
         limits: (usize, Option<&Bytes>),
     ) -> ListChunks {
-        let mut budget = JobBudget { entries: SCANNED, bytes: BYTES };
+        let mut budget = JobBudget::start(&*self.env.clock);
         let mut pieces = Vec::with_capacity(requested.len());
         for (at, partition, after) in requested {
             pieces.push((at, self.read_list_chunk(partition, &after, wanted, limits, &mut budget)));
@@ -292,7 +306,7 @@ impl Shard {
         behind: &Bytes,
         wanted: &RangeQuery,
         (max, last_key): (usize, Option<&Bytes>),
-        budget: &mut JobBudget,
+        budget: &mut JobBudget<'_>,
     ) -> Result<ListChunk, ReplicaError> {
         let prefix = query_prefix(partition, wanted);
         let head = prefix.len() - wanted.prefix.len();
@@ -338,7 +352,7 @@ impl Shard {
         stored: &Bytes,
         entry: &[u8],
         wanted: &RangeQuery,
-        budget: &mut JobBudget,
+        budget: &mut JobBudget<'_>,
     ) -> Result<Option<LocalListEntry>, ReplicaError> {
         if self.health.is_quarantined(stored) {
             return Err(ReplicaError::Damaged);

@@ -84,11 +84,8 @@ impl MemberLogs {
     pub(super) fn dispensable_members(&self, placement: Placement<'_>) -> Vec<StoreId> {
         let up = self.peers.up();
         let degraded: Vec<StoreId> = up.avoided().collect();
-        let has_healthy_majority = |partition| {
-            let owners = placement.owners(partition);
-            2 * owners.iter().filter(|owner| up.rank(**owner) == Rank::Healthy).count() > owners.len()
-        };
-        if !degraded.is_empty() && placement.partitions().all(has_healthy_majority) { degraded } else { Vec::new() }
+        let is_healthy = |owner| up.rank(owner) == Rank::Healthy;
+        if !degraded.is_empty() && placement.has_majority(is_healthy) { degraded } else { Vec::new() }
     }
 
     /// Waits for a key with `prefix` after one of `heads`.

@@ -1,12 +1,12 @@
 //! Builds one page of a change feed: finds changed keys in the logs or the initial scan, and reads their states.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
 use super::cursor::{Cursor, LogCursor, hash_of};
 use super::round::{CursorExpiry, Placement, Round};
@@ -25,8 +25,8 @@ use crate::protocol::types::{Key, Mono, ObjectId, StoreId};
 
 /// Maximum keys that one page reads at once.
 const CONCURRENT_READS: usize = 32;
-/// Longest time for which a round waits for a member that is considered up.
-const MAX_LOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest time for which a round waits for a member that is considered up, unless a majority needs it.
+const FAILOVER_TIME: Duration = Duration::from_secs(1);
 /// The same for a degraded member, if the healthy ones are a majority of every partition's owners.
 const DEGRADED_LOG_TIMEOUT: Duration = Duration::from_millis(20);
 /// Entries to request from a log in addition to its expected share of a page.
@@ -177,13 +177,32 @@ impl PageBuilder<'_> {
     }
 
     async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
-        let (logs, timeout) = (&self.feeds.logs, (self.time_left() / 2).min(MAX_LOG_TIMEOUT));
+        let Feeds { env, logs, peers, .. } = self.feeds;
+        let timeout = self.time_left() / 2;
         let dispensable = logs.dispensable_members(self.placement);
         let read = |store| {
             let timeout = if dispensable.contains(&store) { timeout.min(DEGRADED_LOG_TIMEOUT) } else { timeout };
-            logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout)
+            let page = logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout);
+            async move { (store, page.await) }
         };
-        join_all(self.placement.members().map(read)).await
+        let mut reads: FuturesUnordered<_> = self.placement.members().map(read).collect();
+        let mut pages = BTreeMap::new();
+        let mut check_at = env.clock.now() + FAILOVER_TIME;
+        loop {
+            match env.timeout(check_at.since(env.clock.now()), reads.next()).await {
+                Ok(Some((store, page))) => drop(pages.insert(store, page)),
+                Ok(None) => break,
+                Err(_) => {
+                    let is_read = |store| pages.get(&store).is_some_and(|page| page.status() == LogStatus::Read);
+                    let may_reply = |store| !pages.contains_key(&store) && peers.up().is_up(store);
+                    if self.placement.has_majority(is_read) || !self.placement.members().any(may_reply) {
+                        break;
+                    }
+                    check_at = env.clock.now() + FAILOVER_TIME;
+                }
+            }
+        }
+        self.placement.members().map(|store| pages.remove(&store).unwrap_or_default()).collect()
     }
 
     /// Reads keys in order, until a read fails or the page is out of space or time. Returns the number read, which is at

@@ -57,6 +57,14 @@ impl Placement<'_> {
         self.owners_in(layout.unwrap_or(self.snapshot.newest()), partition)
     }
 
+    /// Returns whether `counts` holds for a majority of every partition's owners.
+    pub(super) fn has_majority(&self, counts: impl Fn(StoreId) -> bool) -> bool {
+        self.partitions().all(|partition| {
+            let owners = self.owners(partition);
+            2 * owners.iter().filter(|owner| counts(**owner)).count() > owners.len()
+        })
+    }
+
     /// Returns whether `store` has entries that must wait for the layout change, because a read could use only owners
     /// that are giving up the partition.
     pub(super) fn is_deferred(&self, store: StoreId, partition: PartitionId) -> bool {

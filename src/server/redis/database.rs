@@ -32,9 +32,6 @@ use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 use crate::server::listener::limits::RequestLimits;
 
-/// Time limit for creating or purging a bucket, and for one page of keys.
-pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Maximum size of a program that is sent to its key's proposer, and the size that an argument adds to it.
 const MAX_FORWARDED_BYTES: usize = 8 << 20;
 const BYTES_PER_ARGUMENT: usize = 8;
@@ -84,14 +81,14 @@ impl Server {
 
     /// Makes an unconfigured bucket linearizable, unless another client configures it first.
     async fn create(&self, bucket: &Bucket) -> Result<(), Failure> {
-        let waited = self.env.timeout(BUCKET_TIMEOUT, self.creation.lock()).await;
+        let waited = self.env.timeout(self.bucket_timeout(), self.creation.lock()).await;
         let _one_at_a_time = waited.map_err(|_| Failure::TryAgain(format!("bucket {bucket} is being created")))?;
         if self.kind_of(bucket)? != KeyspaceKind::Unconfigured {
             return Ok(());
         }
         let spec = parse_spec(serde_json::json!({ "mode": "linearizable" })).map_err(Failure::of_read)?;
         let if_absent = Precondition { matches: None, absent: true };
-        match self.bucket_admin()?.set_bucket(bucket.clone(), spec, if_absent, BUCKET_TIMEOUT).await {
+        match self.bucket_admin()?.set_bucket(bucket.clone(), spec, if_absent, self.bucket_timeout()).await {
             Err(mut error) if error.code != ErrorCode::PreconditionFailed => {
                 error.detail = format!("cannot create bucket {bucket}: {error}");
                 Err(Failure::of_read(error))

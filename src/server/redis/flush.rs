@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 
-use super::database::{BUCKET_TIMEOUT, Database};
+use super::database::Database;
 use super::failure::Failure;
 use super::session::{Session, keyword};
 use super::{outage, redelivery};
@@ -60,7 +60,8 @@ impl Session<'_> {
         let bucket = &self.server.buckets[number];
         let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: 1 };
         loop {
-            let list = |_| self.server.node.keys(bucket, &range, BUCKET_TIMEOUT).map_err(Failure::of_read);
+            let list =
+                |_| self.server.node.keys(bucket, &range, self.server.bucket_timeout()).map_err(Failure::of_read);
             let page = outage::retry(self.server, self.client, self.server.timeout, list).await?;
             if !page.keys.is_empty() {
                 self.caller(name, bucket)?.require(Right::Manage, bucket)?;
@@ -116,7 +117,7 @@ impl Database<'_> {
     }
 
     async fn purge(&self) -> Result<(), Failure> {
-        let purged = self.server.bucket_admin()?.purge_bucket(self.bucket.clone(), BUCKET_TIMEOUT).await;
+        let purged = self.server.bucket_admin()?.purge_bucket(self.bucket.clone(), self.server.bucket_timeout()).await;
         purged.map(drop).map_err(Failure::of_write)
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::database::BUCKET_TIMEOUT;
 use super::server::Server;
 use crate::kv::keyspace::KeyCount;
 use crate::protocol::types::Mono;
@@ -35,8 +34,9 @@ impl KeyCounter {
         if state.send_if_modified(is_due) {
             let (state, node, clock) = (Arc::clone(state), Arc::clone(&server.node), Arc::clone(&env.clock));
             let bucket = server.buckets[database].clone();
+            let timeout = server.bucket_timeout();
             env.tasks.spawn(async move {
-                let (count, now) = (node.count(&bucket, BUCKET_TIMEOUT).await.ok(), clock.now());
+                let (count, now) = (node.count(&bucket, timeout).await.ok(), clock.now());
                 let reuse = if now.since(began) > QUICK { now.since(began) * REUSE_FACTOR } else { Duration::ZERO };
                 state.send_modify(|state| {
                     *state = State { last: count.or(state.last), reusable_until: now + reuse, is_counting: false };

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::across_keys;
 use super::clients::Client;
-use super::database::{BUCKET_TIMEOUT, Database};
+use super::database::Database;
 use super::failure::Failure;
 use super::server::Server;
 use super::session::{Call, Session};
@@ -172,7 +172,7 @@ async fn list_records(server: &Server, bucket: &Bucket) -> Result<Vec<ObjectId>,
     let (hidden, mut records) = (bucket.hidden(), Vec::new());
     let mut range = KeyRange { prefix: PREFIX.into(), after: Bytes::new(), limit: MAX_PAGE_KEYS };
     loop {
-        let page = server.node.keys(&hidden, &range, BUCKET_TIMEOUT).await?;
+        let page = server.node.keys(&hidden, &range, server.bucket_timeout()).await?;
         records.extend(page.keys.into_iter().flat_map(Key::new).map(|key| ObjectId::new(hidden.clone(), key)));
         let Some(after) = page.resume_after else { return Ok(records) };
         range.after = after;
@@ -184,7 +184,7 @@ pub(super) async fn delete_records(database: &Database<'_>) -> Result<bool, Fail
     let (server, mut has_deleted) = (database.server, false);
     if server.redeliver_pops && database.kind == KeyspaceKind::Linearizable {
         for record in list_records(server, database.bucket).await.map_err(Failure::of_read)? {
-            let deleted = server.node.apply(record, Operation::new(Action::Delete), BUCKET_TIMEOUT).await;
+            let deleted = server.node.apply(record, Operation::new(Action::Delete), server.bucket_timeout()).await;
             deleted.map_err(|error| after_records(Failure::of_write(error), has_deleted))?;
             has_deleted = true;
         }
@@ -206,9 +206,10 @@ async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
         let max_value = server.limits.get().for_read(&**node, bucket).max_value as u64;
         let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
         let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
-        let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT, BUCKET_TIMEOUT).await?.is_err();
+        let timeout = server.bucket_timeout();
+        let is_full = node.run_transaction(bucket, &body, timeout, timeout).await?.is_err();
         for (id, bytes) in body.findings.into_inner().backlogs {
-            node.flush_collection(&id, Backlog { bytes, max_value, is_full }, BUCKET_TIMEOUT).await;
+            node.flush_collection(&id, Backlog { bytes, max_value, is_full }, timeout).await;
         }
     }
     Ok(())

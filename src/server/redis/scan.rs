@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 
-use super::database::{BUCKET_TIMEOUT, Database};
+use super::database::Database;
 use super::failure::Failure;
 use super::pipeline::MAX_IN_FLIGHT;
 use super::session::keyword;
@@ -58,7 +58,10 @@ async fn matching(pattern: &[u8], mut keys: Vec<Bytes>) -> Vec<Bytes> {
 
 impl Database<'_> {
     pub(super) async fn page(&self, range: &KeyRange) -> Result<Keys, Failure> {
-        self.retry(|_| self.server.node.keys(self.bucket, range, BUCKET_TIMEOUT).map_err(Failure::of_read)).await
+        self.retry(|_| {
+            self.server.node.keys(self.bucket, range, self.server.bucket_timeout()).map_err(Failure::of_read)
+        })
+        .await
     }
 
     /// Visits the keys in a range until `stop` returns true. Returns the key at which it did.

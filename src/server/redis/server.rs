@@ -37,6 +37,8 @@ use crate::server::listener::connections::Connection;
 use crate::server::listener::limits::RequestLimits;
 use crate::server::listener::response_budget::ResponseBudget;
 
+const MIN_BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The parts of a node that the Redis commands use.
 pub(crate) trait Backend: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView {}
 
@@ -140,6 +142,11 @@ impl Server {
             server.env.tasks.spawn(redelivery::sweep(Arc::downgrade(&server), server.env.clone()));
         }
         server
+    }
+
+    /// Returns the time limit for creating or purging a bucket, and for one page of keys.
+    pub(super) fn bucket_timeout(&self) -> Duration {
+        self.limits.get().timeout.max(MIN_BUCKET_TIMEOUT)
     }
 
     /// Converts a command's result to its reply, and counts the failures that an operator should see.

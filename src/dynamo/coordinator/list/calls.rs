@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::serve::scan_local_keys;
-use super::{FoundKey, ListPlan, RPC_TIMEOUT_RANGE};
+use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
@@ -24,6 +24,31 @@ use crate::protocol::types::{Digest, ListRange, Mono, PartitionId, StoreId, Trac
 /// A replica's keys, and the GC epochs in which it read them.
 pub(super) type ListReply = Result<(KeyRangeReply<FoundKey>, Vec<WirePartitionEpochs>), NoVote>;
 
+const MIN_CALL_TIME: Duration = Duration::from_millis(20);
+/// Time after which the first attempt at a page replaces a silent replica.
+pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(1);
+
+/// The time that a replica gets for one request. A slow replica returns the keys that it has read by then.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum CallLimit {
+    /// At most [`FAILOVER_TIME`], because other replicas may be faster.
+    Failover,
+    /// Half of the caller's remaining time, because too few replicas were that fast.
+    Deadline,
+}
+
+impl CallLimit {
+    fn budget(self, time_left: Duration) -> Duration {
+        let half = (time_left / 2).max(MIN_CALL_TIME);
+        if self == Self::Failover { half.min(FAILOVER_TIME) } else { half }
+    }
+
+    /// Switches to [`Self::Deadline`], and returns whether that gives the replicas more time.
+    pub(super) fn extend(&mut self, time_left: Duration) -> bool {
+        std::mem::replace(self, Self::Deadline).budget(time_left) < self.budget(time_left)
+    }
+}
+
 /// The parameters that all list requests for one page share.
 #[derive(Clone)]
 pub(super) struct ListCall {
@@ -33,6 +58,7 @@ pub(super) struct ListCall {
     /// Whether the page returns the values, which then count against its size.
     values: bool,
     trace: Option<TraceId>,
+    limit: CallLimit,
 }
 
 impl ListCall {
@@ -41,6 +67,7 @@ impl ListCall {
         plan: &ListPlan,
         range: &ListRange,
         snapshot: Arc<LayoutSnapshot>,
+        limit: CallLimit,
     ) -> Self {
         Self {
             coordinator: coordinator.clone(),
@@ -48,24 +75,35 @@ impl ListCall {
             range: range.clone(),
             values: plan.values,
             trace: plan.trace,
+            limit,
         }
     }
 
     pub(super) async fn send(self, store: StoreId, list: List, deadline: Mono) -> ListReply {
         let inner = &self.coordinator.inner;
-        let budget = (time_left(deadline, inner.env.clock.now()) / 2).clamp(RPC_TIMEOUT_RANGE.0, RPC_TIMEOUT_RANGE.1);
+        let budget = self.limit.budget(time_left(deadline, inner.env.clock.now()));
         let wants_objects = list.records;
         let listed = match store == inner.me {
             true => {
                 inner.env.timeout(budget, self.list_locally(&list, budget)).await.unwrap_or(Err(NoVote::TimedOut))?
             }
-            false => self.list_at_peer(store, list, budget).await?,
+            false => tokio::select! {
+                biased;
+                listed = self.list_at_peer(store, list, budget) => listed?,
+                () = self.until_down(store), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
+            },
         };
         let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
         let from_wire =
             |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
         let unable = listed.unable.into_iter().map(from_wire).collect();
         Ok((KeyRangeReply { keys: keys.ok_or(NoVote::Failed)?, whole: listed.whole, unable }, listed.read))
+    }
+
+    async fn until_down(&self, store: StoreId) {
+        let peers = &self.coordinator.inner.peers;
+        let mut changes = peers.watch();
+        while peers.up().is_up(store) && changes.changed().await.is_ok() {}
     }
 
     async fn list_at_peer(&self, store: StoreId, list: List, budget: Duration) -> Result<ListKeysReply, NoVote> {

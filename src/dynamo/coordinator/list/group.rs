@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::ListCall;
+use super::calls::{CallLimit, ListCall};
 use super::{FoundKey, ListPlan, ListRules};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
@@ -46,6 +46,7 @@ pub(crate) struct GroupRead<'a> {
     rules: ListRules,
     is_linearizable: bool,
     deadline: Mono,
+    limit: CallLimit,
     /// The replicas that have failed, which later rounds do not ask.
     failed: Vec<(StoreId, NoVote)>,
 }
@@ -65,13 +66,18 @@ impl<'a> GroupRead<'a> {
         range: &'a ListRange,
     ) -> Result<Option<GroupPage>, Error> {
         let deadline = coordinator.inner.env.clock.now() + plan.timeout;
+        let mut limit = CallLimit::Failover;
         loop {
-            let Some(mut read) = Self::begin(coordinator, plan, range, deadline)? else { return Ok(None) };
+            let Some(mut read) = Self::begin(coordinator, plan, range, deadline, limit)? else { return Ok(None) };
             let _admitted = coordinator.admit()?;
             let error = match read.run().await {
                 Ok(page) => return Ok(Some(page)),
                 Err(error) => error,
             };
+            let was_slow = error.code == ErrorCode::ReadTimeout || read.has_timeouts();
+            if was_slow && limit.extend(time_left(deadline, coordinator.inner.env.clock.now())) {
+                continue;
+            }
             if !coordinator.can_retry_in_new_layout(&read.located.snapshot, deadline)
                 && !coordinator.wait_for_join_retry(&error, deadline).await
             {
@@ -85,6 +91,7 @@ impl<'a> GroupRead<'a> {
         plan: &'a ListPlan,
         range: &'a ListRange,
         deadline: Mono,
+        limit: CallLimit,
     ) -> Result<Option<Self>, Error> {
         let newest = coordinator.inner.layout_manager.newest();
         let delimiter = newest.and_then(|layout| layout.settings(&plan.bucket).delimiter());
@@ -108,6 +115,7 @@ impl<'a> GroupRead<'a> {
             range,
             located,
             deadline,
+            limit,
         }))
     }
 
@@ -123,7 +131,10 @@ impl<'a> GroupRead<'a> {
         let mut scanned = 0;
         let mut slot = None;
         loop {
-            let replies = self.ask_quorum(&round).await?;
+            let replies = match self.ask_quorum(&round).await {
+                Err(_) if page.upto.is_some() && self.has_timeouts() => return Ok(page),
+                replies => replies?,
+            };
             let replicas = replies.len();
             let compared = compare(replies);
             if compared.upto.as_ref().is_some_and(|upto| *upto <= round.after) {
@@ -176,6 +187,10 @@ impl<'a> GroupRead<'a> {
             return Some(None);
         }
         self.rules.join(position, vec![found]).map(Some)
+    }
+
+    fn has_timeouts(&self) -> bool {
+        self.failed.iter().any(|(_, reason)| *reason == NoVote::TimedOut)
     }
 
     const fn needs_objects(&self) -> bool {
@@ -275,7 +290,8 @@ impl<'a> GroupRead<'a> {
             dead: true,
             ..self.plan.request(self.located.generation, round.keys, round.bytes)
         };
-        let call = ListCall::new(self.coordinator, self.plan, self.range, Arc::clone(&self.located.snapshot));
+        let call =
+            ListCall::new(self.coordinator, self.plan, self.range, Arc::clone(&self.located.snapshot), self.limit);
         let reply = call.send(store, list, self.deadline);
         async move {
             let reply =

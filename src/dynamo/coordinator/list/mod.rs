@@ -1,7 +1,8 @@
 //! Key listing: performs the I/O and runs the timers for the [`ListCore`] state machine.
 //!
 //! Listing uses the same layout as GET. Each replica checks, per partition, that it is a fully synced owner in that
-//! layout. If a page has gaps and a newer layout has become known, the page is rebuilt.
+//! layout. If a page has gaps and a newer layout has become known, the page is rebuilt. It is also rebuilt once if
+//! replicas timed out and the caller has more time to give them ([`CallLimit`]).
 //!
 //! With R > 1, replicas send whole objects, tombstones included, and the coordinator merges them. A key deleted on only
 //! one replica is therefore not listed. If a GC epoch was sealed between two replies, one replica may have dropped a
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::calls::{ListCall, ListReply};
+use self::calls::{CallLimit, FAILOVER_TIME, ListCall, ListReply};
 pub(crate) use self::group::{GroupPage, GroupRead};
 use super::pending::Pending;
 use super::route::Routes;
@@ -35,15 +36,12 @@ use crate::protocol::causality::{MergeRules, Object};
 use crate::protocol::quorum::list::{Cover, Gap, Keys, ListCore, ListPage, ListStep, PageBounds};
 use crate::protocol::quorum::{Level, LevelError, NoVote};
 use crate::protocol::ring::{BucketKind, Layout};
-use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, PartitionId, TraceId, Wall};
+use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, PartitionId, StoreId, TraceId, Wall};
 
 /// Maximum number of pages that a node builds at once. Each may use twice its byte limit in memory.
 const MAX_CONCURRENT_PAGES: usize = 64;
 const MAX_REPLY_KEYS: u32 = 20_000;
 const MAX_REPLY_BYTES: u32 = 4 << 20;
-/// Minimum and maximum timeout for one list RPC. A slow replica returns a partial result, and a silent one leaves time
-/// to try another.
-const RPC_TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// Delay before rebuilding a page that raced with a tombstone GC seal.
 const GC_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -283,6 +281,7 @@ impl Coordinator {
         let _page = self.begin_page()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
         let mut again = 0;
+        let mut limit = CallLimit::Failover;
         loop {
             let Some((snapshot, routes)) = self.routes() else {
                 let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
@@ -294,7 +293,12 @@ impl Coordinator {
                 return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
             }
             let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
-            let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline).await?;
+            let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline, limit).await?;
+            let left = time_left(deadline, self.inner.env.clock.now());
+            if timed_out_replicas(&page).next().is_some() && limit.extend(left) {
+                continue;
+            }
+            self.check_timeouts(&mut page, left)?;
             if !across.is_empty() {
                 let clock = &self.inner.env.clock;
                 again += 1;
@@ -336,6 +340,7 @@ impl Coordinator {
         snapshot: &Arc<LayoutSnapshot>,
         routes: &Routes,
         deadline: Mono,
+        limit: CallLimit,
     ) -> Result<(ListPage<FoundKey>, BTreeSet<PartitionId>), Error> {
         let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         if plan.r == Level::Any {
@@ -352,7 +357,7 @@ impl Coordinator {
         // A linearizable key's ETag is in its record.
         let records =
             rules.mode != ListMode::OnlyKeys && (plan.values || joins || settings.kind() == BucketKind::Linearizable);
-        let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot));
+        let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit);
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
         let cover = Cover::new(self.inner.me, requirements)
@@ -362,14 +367,12 @@ impl Coordinator {
         let (mut pending, mut under): (Pending<(usize, ListReply)>, PartitionEpochs) =
             (Pending::new(), PartitionEpochs::default());
         let clock = Arc::clone(&self.inner.env.clock);
-        let (mut late, mut is_late) = (clock.sleep(time_left(deadline, clock.now())), false);
+        let mut late = clock.sleep(time_left(deadline, clock.now()));
         loop {
             let up = self.inner.peers.up();
             let is_up = |store| store == self.inner.me || up.is_up(store);
             match core.step(is_up, |store| distances.of(store)) {
-                ListStep::Done(page) => {
-                    return Ok((self.check_timeouts(page, deadline, is_late)?, under.spanning_seal()));
-                }
+                ListStep::Done(page) => return Ok((page, under.spanning_seal())),
                 ListStep::Ask(queries) => {
                     for request in queries {
                         let list = List {
@@ -395,10 +398,7 @@ impl Coordinator {
                             core.on_answer(stream, answer);
                         }
                         Some((stream, Err(reason))) => core.on_failed(stream, reason),
-                        None => {
-                            is_late = true;
-                            core.on_deadline();
-                        }
+                        None => core.on_deadline(),
                     }
                 }
             }
@@ -406,27 +406,20 @@ impl Coordinator {
     }
 
     /// Keeps a page that ran out of time from looking like the end of the listing.
-    fn check_timeouts(
-        &self,
-        mut page: ListPage<FoundKey>,
-        deadline: Mono,
-        is_late: bool,
-    ) -> Result<ListPage<FoundKey>, Error> {
+    fn check_timeouts(&self, page: &mut ListPage<FoundKey>, time_left: Duration) -> Result<(), Error> {
         let timed_out = || {
             let detail = "too few replicas answered the list request in time; retry with the same cursor";
             Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail)
         };
         // A timeout is no sign of failure if the deadline shortened it, or if the replica is the local one.
-        let hurried = time_left(deadline, self.inner.env.clock.now()) < RPC_TIMEOUT_RANGE.1;
-        let mut silent = page.gaps.iter().flat_map(|gap| &gap.silent);
-        if silent.any(|(store, reason)| *reason == NoVote::TimedOut && (hurried || *store == self.inner.me)) {
+        if timed_out_replicas(page).any(|store| time_left < FAILOVER_TIME || store == self.inner.me) {
             return Err(timed_out());
         }
-        if is_late && page.upto.is_none() && !page.gaps.is_empty() {
+        if time_left.is_zero() && page.upto.is_none() && !page.gaps.is_empty() {
             // The next page retries the replicas that timed out.
             page.upto = Some(page.keys.last().ok_or_else(timed_out)?.0.clone());
         }
-        Ok(page)
+        Ok(())
     }
 
     fn finish_page(&self, page: ListPage<FoundKey>, snapshot: &LayoutSnapshot) -> PlannedPage {
@@ -449,6 +442,12 @@ impl Coordinator {
         lists.gaps.inc_by(gaps.iter().map(|gap| gap.partitions.len() as u64).sum());
         PlannedPage { keys, upto, gaps, layout: snapshot.read_version() }
     }
+}
+
+/// Returns the replicas whose timeouts have left gaps in the page.
+fn timed_out_replicas(page: &ListPage<FoundKey>) -> impl Iterator<Item = StoreId> {
+    let silent = page.gaps.iter().flat_map(|gap| &gap.silent);
+    silent.filter(|(_, reason)| *reason == NoVote::TimedOut).map(|(store, _)| *store)
 }
 
 /// Removes the keys of the `across` partitions from the page and reports those partitions as gaps.

@@ -2,13 +2,14 @@
 //!
 //! The merge needs a chunk of every partition before it yields the first key. With large values, the records of those
 //! chunks would take hundreds of times the memory of a page. A listing therefore reads only the index once it has a
-//! page's worth of records, and loads the missing ones here, in key order, until the page is full.
+//! page's worth of records or has used a quarter of its time. It loads the missing ones here, in key order, until the
+//! page is full or the time is over.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{BYTES, JobBudget, Listing, LocalListEntry, READ_COSTS, RangeQuery, SCANNED, query_prefix};
+use super::{JobBudget, Listing, LocalListEntry, READ_COSTS, RangeQuery, SCANNED, query_prefix};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
@@ -68,7 +69,8 @@ impl Replica {
 impl Shard {
     /// Loads the entries of the first keys, and at least one.
     fn load_list_entries(&self, keys: Vec<(PartitionId, Bytes)>, wanted: &RangeQuery) -> VecDeque<Loaded> {
-        let (mut budget, mut loaded) = (JobBudget { entries: SCANNED, bytes: BYTES }, VecDeque::new());
+        let mut budget = JobBudget::start(&*self.env.clock);
+        let mut loaded = VecDeque::new();
         for (partition, key) in keys {
             let stored = Bytes::from(wanted.stored_key(&query_prefix(partition, wanted), &wanted.range.key_at(key)));
             loaded.push_back(match self.storage.get(Keyspace::Index, &stored) {
