@@ -19,7 +19,7 @@ use crate::kv::Error;
 use crate::kv::atomic::Backlog;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
-/// Time for one transaction that changes pages.
+/// Time for one transaction that changes pages, unless its writer allows more.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pages that a transaction has created and deleted.
@@ -73,7 +73,7 @@ impl Collections {
             let mut is_due = found.entry.is_some_and(|entry| paged::backlog_of(&entry) >= threshold);
             is_due &= must_wait || found.lock.is_none();
             while is_due {
-                let root = self.flush_once(host, id, threshold, page_bytes).await?;
+                let root = self.flush_once(host, id, threshold, page_bytes, timeout.max(FLUSH_TIMEOUT)).await?;
                 is_due =
                     root.is_some_and(|root| root.buffered_bytes() >= page_bytes) && clock.now().since(began) < timeout;
             }
@@ -97,6 +97,7 @@ impl Collections {
         id: &ObjectId,
         threshold: usize,
         page_bytes: usize,
+        timeout: Duration,
     ) -> Result<Option<Root>, Error> {
         let (new_tree, flush) = (TreeId(self.env.entropy.u128()), Flush { stamp: self.env.entropy.u64(), page_bytes });
         let body = |view: &mut View| {
@@ -109,7 +110,7 @@ impl Collections {
             view.set(id.clone(), Some(flushed.entry));
             Some((flushed.root, counts))
         };
-        let (root, counts) = self.transact(host, (&id.bucket, FLUSH_TIMEOUT), body).await?.unzip();
+        let (root, counts) = self.transact(host, (&id.bucket, timeout), body).await?.unzip();
         counts.into_iter().for_each(|counts| self.count_flush(counts));
         Ok(root)
     }

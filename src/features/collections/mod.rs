@@ -43,7 +43,7 @@ impl Collections {
             metrics: Arc::clone(metrics),
             flushing: Mutex::default(),
         });
-        env.tasks.spawn(sweep::run(Arc::clone(&this), replica.identity().store(), layout_manager.clone()));
+        env.tasks.spawn(sweep::run(Arc::clone(&this), replica.clone(), layout_manager.clone()));
         this
     }
 

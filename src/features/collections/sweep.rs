@@ -1,10 +1,15 @@
 //! Deletes the trees that no key refers to, and flushes the backlogs that no writer does.
 //!
 //! The members take turns. Two sweeps at once are safe, and only waste work.
+//!
+//! A member skips a bucket until it commits a change to it, a collection expires or the layout changes. Every write reaches
+//! some replica, which then sweeps. If that one restarts or is removed first, the start or the layout change causes a sweep.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tracing::debug;
 
@@ -16,11 +21,12 @@ use crate::datatypes::redis::paged;
 use crate::datatypes::transactions::View;
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::ListPlan;
+use crate::dynamo::replica::{Change, CommitObserver, Replica};
 use crate::features::transactions::TransactionHost;
 use crate::kv::{Error, LIST_BYTES};
 use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, Mono, ObjectId, StoreId};
+use crate::protocol::types::{Bucket, Mono, ObjectId, Wall};
 
 /// Length of one member's turn.
 const TURN: Duration = Duration::from_secs(15);
@@ -28,6 +34,9 @@ const TURN: Duration = Duration::from_secs(15);
 const REST_PER_WORK: u32 = 2;
 /// Number of flushes of one key in a sweep, so that its writers cannot hold up the other trees.
 const MAX_FLUSHES: usize = 1000;
+/// Due times of a bucket's next sweep.
+const NEXT_TURN: Wall = Wall(0);
+const NEVER: Wall = Wall(u64::MAX);
 
 /// The host for a bucket that has pages, and so may hold locks already.
 struct Marked;
@@ -38,8 +47,44 @@ impl TransactionHost for Marked {
     }
 }
 
-pub(super) async fn run(collections: Arc<Collections>, me: StoreId, layouts: LayoutManager) {
+/// The names of the buckets to which this replica has committed nothing since their last sweep began.
+#[derive(Clone, Default)]
+struct Unchanged(Arc<ArcSwap<BTreeSet<Vec<u8>>>>);
+
+impl Unchanged {
+    /// Observes a bucket and its pages from now on. Returns whether they may have changed since the last call.
+    fn reset(&self, bucket: &Bucket) -> bool {
+        let names = BTreeSet::from([bucket, &bucket.hidden()].map(|bucket| bucket.as_str().as_bytes().to_vec()));
+        let has_changed = !self.0.load().is_superset(&names);
+        if has_changed {
+            self.0.rcu(|unchanged| &**unchanged | &names);
+        }
+        has_changed
+    }
+
+    fn clear(&self) {
+        self.0.store(Arc::default());
+    }
+}
+
+impl CommitObserver for Unchanged {
+    fn observes(&self, bucket: &[u8]) -> bool {
+        self.0.load().contains(bucket)
+    }
+
+    fn committed(&self, change: Change) {
+        let changed = BTreeSet::from([change.id.bucket.as_str().as_bytes().to_vec()]);
+        self.0.rcu(|unchanged| &**unchanged - &changed);
+    }
+}
+
+pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts: LayoutManager) {
     let clock = &collections.env.clock;
+    let me = replica.identity().store();
+    let unchanged = Unchanged::default();
+    replica.observe_commits(unchanged.clone());
+    let mut due_times = BTreeMap::new();
+    let mut swept_layout = 0;
     loop {
         clock.sleep(TURN).await;
         let Some(layout) = layouts.newest() else { continue };
@@ -47,16 +92,30 @@ pub(super) async fn run(collections: Arc<Collections>, me: StoreId, layouts: Lay
         if members.get(turn as usize % members.len().max(1)).is_none_or(|member| member.store != me) {
             continue;
         }
+        if std::mem::replace(&mut swept_layout, layout.version()) != layout.version() {
+            unchanged.clear();
+            due_times.clear();
+        }
         for bucket in layout.buckets_with_transactions() {
-            if let Err(error) = collections.sweep(bucket).await {
-                debug!(%bucket, %error, "cannot list the collections to sweep; will retry");
+            let due = due_times.entry(bucket.clone()).or_insert(NEXT_TURN);
+            if unchanged.reset(bucket) {
+                *due = NEXT_TURN;
+            }
+            if clock.wall() < *due || replica.wait_for_prepared_commits().await.is_err() {
+                continue;
+            }
+            match collections.sweep(bucket).await {
+                Ok(next) => *due = next,
+                Err(error) => debug!(%bucket, %error, "cannot list the collections to sweep; will retry"),
             }
         }
     }
 }
 
 impl Collections {
-    async fn sweep(&self, bucket: &Bucket) -> Result<(), Error> {
+    /// Returns the time at which the bucket needs another sweep, even if it does not change.
+    async fn sweep(&self, bucket: &Bucket) -> Result<Wall, Error> {
+        let mut due = NEVER;
         let mut after = Some(Bytes::new());
         while let Some(from) = after {
             let plan = ListPlan {
@@ -72,34 +131,39 @@ impl Collections {
                 now: self.env.clock.wall(),
             };
             let page = self.proposer.coordinator().list(&plan).await?;
+            if !page.gaps.is_empty() {
+                due = NEXT_TURN;
+            }
             let entries = page.keys.iter().filter_map(|(_, found)| Register::to_read(found.object.as_ref()?).entry);
             for head in entries.filter_map(|entry| Head::decode(entry.value)).collect::<Vec<_>>() {
-                if let Err(error) = self.sweep_tree(bucket, &head).await {
+                due = due.min(self.sweep_tree(bucket, &head).await.unwrap_or_else(|error| {
                     debug!(%bucket, %error, "cannot sweep a collection's pages; will retry");
-                }
+                    NEXT_TURN
+                }));
             }
             after = page.upto;
         }
-        Ok(())
+        Ok(due)
     }
 
-    /// `head` may be outdated. The transactions decide on the current state.
-    async fn sweep_tree(&self, bucket: &Bucket, head: &Head) -> Result<(), Error> {
+    /// Returns when the tree is due again. `head` may be outdated. The transactions decide on the current state.
+    async fn sweep_tree(&self, bucket: &Bucket, head: &Head) -> Result<Wall, Error> {
         if let Some(owner) = head.owner.clone().map(|key| ObjectId::new(bucket.clone(), key)) {
             let registers = self.registers(bucket, FLUSH_TIMEOUT);
             let found = self.paced(registers.step(&owner, Step::Peek { known: None })).await?.entry;
             if let Some(entry) = found.filter(|entry| paged::tree_of(entry) == Some(head.tree())) {
                 // Writers flush a buffer, but leave most of a large trim.
                 let mut is_due = paged::backlog_of(&entry) >= PAGE_BYTES;
+                let flush = || self.flush_once(&Marked, &owner, PAGE_BYTES, PAGE_BYTES, FLUSH_TIMEOUT);
                 for _ in 0..MAX_FLUSHES {
-                    is_due =
-                        is_due && self.paced(self.flush_once(&Marked, &owner, PAGE_BYTES, PAGE_BYTES)).await?.is_some();
+                    is_due = is_due && self.paced(flush()).await?.is_some();
                 }
-                return Ok(());
+                return Ok(entry.expires_at.unwrap_or(NEVER));
             }
         }
         while self.paced(self.delete_some_pages(bucket, head.tree())).await? {}
-        Ok(())
+        // The transaction may have found the tree in use, by a key whose expiry is unknown here.
+        Ok(NEXT_TURN)
     }
 
     async fn paced<T>(&self, work: impl Future<Output = T>) -> T {
