@@ -765,11 +765,11 @@ impl Hints {
     async fn drop_expired_hints(&self, target: StoreId, swept: &mut Option<Mono>) {
         let Inner { env, replica, window, .. } = &*self.inner;
         let now = env.clock.now();
-        let oldest = replica.hints().waiting(target).map_or(Wall(u64::MAX), |waiting| waiting.oldest);
+        let Some(oldest) = replica.hints().oldest_droppable(target) else { return };
         let revision = crate::protocol::types::Digest([0; 16]);
         let some = Hint { owed: false, revision, since: oldest, kept: None, refers: true };
         let swept_recently = swept.is_some_and(|last| now.since(last) < SWEEP_EVERY.min(window.get() / 4));
-        if swept_recently || oldest == Wall(u64::MAX) || !self.is_too_old(&some) {
+        if swept_recently || !self.is_too_old(&some) {
             return;
         }
         *swept = Some(now);

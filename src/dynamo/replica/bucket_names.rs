@@ -5,9 +5,8 @@ use std::ops::Bound::{Included, Unbounded};
 use super::class::prefix_end;
 use super::index::{ListVisibility, index_visibility};
 use super::place::name_of;
-use super::shard::Shard;
 use super::{Replica, ReplicaError};
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::types::{Bucket, PartitionId};
 
 /// Maximum seeks per storage job.
@@ -26,11 +25,11 @@ pub(crate) struct BucketScan {
 impl Replica {
     /// Scans part of the index from storage key `from`. Expired values count until they are removed.
     pub(crate) async fn scan_buckets(&self, from: Vec<u8>) -> Result<BucketScan, ReplicaError> {
-        self.run(PartitionId(0), move |shard| {
+        self.run_read(PartitionId(0), move |storage| {
             let mut scan = BucketScan { found: Vec::new(), next: Some(from) };
             for _ in 0..SEEKS_PER_JOB {
                 let Some(from) = scan.next.take() else { break };
-                shard.seek_bucket(&from, &mut scan)?;
+                seek_bucket(storage, &from, &mut scan)?;
             }
             Ok(scan)
         })
@@ -38,22 +37,20 @@ impl Replica {
     }
 }
 
-impl Shard {
-    /// Records the bucket of the first value at or after `from`, and moves the scan past its other keys.
-    fn seek_bucket(&self, from: &[u8], scan: &mut BucketScan) -> Result<(), ReplicaError> {
-        for (skipped, entry) in self.storage.scan(Keyspace::Index, Included(from), Unbounded).enumerate() {
-            let (stored, entry) = entry?;
-            if skipped == ENTRIES_PER_SEEK {
-                scan.next = Some(stored.to_vec());
-                break;
-            }
-            let is_deleted = matches!(index_visibility(&entry), Some((_, ListVisibility::Dead)));
-            if !is_deleted && let Some((id, generation)) = name_of(&stored) {
-                scan.next = prefix_end(&stored[..stored.len() - id.key.as_bytes().len()]);
-                scan.found.push((id.bucket, generation));
-                break;
-            }
+/// Records the bucket of the first value at or after `from`, and moves the scan past its other keys.
+fn seek_bucket(storage: &dyn Storage, from: &[u8], scan: &mut BucketScan) -> Result<(), ReplicaError> {
+    for (skipped, entry) in storage.scan(Keyspace::Index, Included(from), Unbounded).enumerate() {
+        let (stored, entry) = entry?;
+        if skipped == ENTRIES_PER_SEEK {
+            scan.next = Some(stored.to_vec());
+            break;
         }
-        Ok(())
+        let is_deleted = matches!(index_visibility(&entry), Some((_, ListVisibility::Dead)));
+        if !is_deleted && let Some((id, generation)) = name_of(&stored) {
+            scan.next = prefix_end(&stored[..stored.len() - id.key.as_bytes().len()]);
+            scan.found.push((id.bucket, generation));
+            break;
+        }
     }
+    Ok(())
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tracing::warn;
 
 use super::class::bucket_prefix;
 use super::shard::Shard;
-use super::{Replica, ReplicaError, clear_meta, name_of};
+use super::{Replica, ReplicaError, name_of};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{MergeRules, Object, decode_object, encode_object};
 use crate::protocol::ring::BucketSettings;
@@ -214,19 +215,40 @@ impl StrandedKeys<'_> {
         self.0.inner.stranded.lock().get(bucket).is_none_or(|export| *export == Export::Done)
     }
 
-    /// Deletes the bucket's stranded keys. Returns `false`, and keeps them, if no client has read them to the end.
+    /// Deletes the bucket's stranded keys, a page at a time. Returns `false`, and keeps the rest, if it has a key that no
+    /// client has read.
     pub(crate) async fn discard(self, bucket: Bucket) -> Result<bool, ReplicaError> {
-        let buckets = Arc::clone(&self.0.inner.stranded);
-        let discard = move |shard: &Shard| {
-            let export = buckets.lock().get(&bucket).copied();
-            if export == Some(Export::Done) {
-                let mut batch = Batch::new();
-                clear_meta(&*shard.storage, &mut batch, &[&key_of(&bucket, b"")])?;
-                commit(shard, batch, Durability::Flush)?;
-                buckets.lock().remove(&bucket);
+        let mut after = Bytes::from(key_of(&bucket, b""));
+        loop {
+            let buckets = Arc::clone(&self.0.inner.stranded);
+            let bucket = bucket.clone();
+            match self.0.run(PartitionId(0), move |shard| discard_page(shard, &buckets, &bucket, &after)).await?? {
+                ControlFlow::Continue(last) => after = last,
+                ControlFlow::Break(is_discarded) => return Ok(is_discarded),
             }
-            Ok(export.is_none_or(|export| export == Export::Done))
-        };
-        self.0.run(PartitionId(0), discard).await?
+        }
     }
+}
+
+/// Deletes the page after the storage key `after`. Returns the key to continue after, or whether all keys are gone.
+fn discard_page(
+    shard: &Shard,
+    buckets: &StrandedBuckets,
+    bucket: &Bucket,
+    after: &[u8],
+) -> Result<ControlFlow<bool, Bytes>, ReplicaError> {
+    let export = buckets.lock().get(bucket).copied();
+    if export != Some(Export::Done) {
+        return Ok(ControlFlow::Break(export.is_none()));
+    }
+    let page = RecordPage::read(&*shard.storage, Keyspace::Meta, after, &end_of(bucket.as_str().as_bytes()))?;
+    let mut batch = Batch::new();
+    page.records.iter().for_each(|(key, _)| batch.delete(Keyspace::Meta, key.clone()));
+    if let Some((last, _)) = page.records.last().filter(|_| page.has_more) {
+        commit(shard, batch, Durability::Os)?;
+        return Ok(ControlFlow::Continue(last.clone()));
+    }
+    commit(shard, batch, Durability::Flush)?;
+    buckets.lock().remove(bucket);
+    Ok(ControlFlow::Break(true))
 }

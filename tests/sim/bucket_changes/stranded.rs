@@ -96,6 +96,8 @@ fn writes_of_an_ignored_region_are_exported_once_each() {
         node.stranded_keys(bucket(), None, 5 * SECOND).await.unwrap();
         node.discard_stranded_keys(bucket(), 5 * SECOND).await.unwrap_err();
         assert_eq!(export(&world).await, keys);
+        node.discard_stranded_keys(bucket(), 5 * SECOND).await.unwrap();
+        assert_eq!(export(&world).await, [""; 0]);
     });
 }
 

@@ -10,19 +10,16 @@
 //!
 //! A late handoff cannot resurrect data, because the target's version vector covers all superseded values.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::record::{Hint, HintedObject, hint_key, hint_size};
 use super::{HintOp, HintWork};
 use crate::dynamo::replica::WriteFailure;
-use crate::dynamo::replica::place::{Place, range_of};
+use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::shard::{ClientWriteRequest, Shard, VersionedWrite};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
 use crate::platform::env::bugs;
-use crate::platform::storage::Keyspace;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::retry::FirstAttempt;
@@ -147,25 +144,7 @@ impl Shard {
         partition: PartitionId,
         epoch: Epoch,
     ) -> Result<bool, ReplicaError> {
-        if self.hints.has_gaps() {
-            return Ok(false);
-        }
-        let (first, end) = range_of(partition);
-        for owner in self.hints.known_owners() {
-            let (from, to) = (hint_key(owner, &first), end.as_ref().map(|end| hint_key(owner, end)));
-            let to = to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
-            for entry in self.storage.scan(Keyspace::Hints, Bound::Included(&from[..]), to) {
-                let (key, value) = entry.map_err(ReplicaError::from)?;
-                if !key.starts_with(owner.as_bytes()) {
-                    break;
-                }
-                let old = |hint: Hint| hint.kept.is_some_and(|kept| Epoch(kept.epoch) < epoch);
-                if Hint::decode(&value).is_none_or(old) {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(true)
+        Ok(!self.hints.may_have_values_before(partition, epoch.0))
     }
 
     /// Merges a key's value hints for all targets. Returns the record and the lowest read epoch.

@@ -3,7 +3,7 @@
 //! Built by a scan at startup and updated by the storage threads after each commit. The admin API, metrics and hint
 //! delivery read this instead of the disk.
 //!
-//! Memory use: one counter per target and second with pending hints (bounded by the hint window), one per marked
+//! Memory use: two counters per target and second with pending hints (bounded by the hint window), one per marked
 //! partition, and one per partition and GC epoch with value hints.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +47,8 @@ pub struct HintStats {
     unreadable: BTreeMap<StoreId, u64>,
     /// Number of unreadable key ranges, whose hint counts and targets are unknown.
     gaps: u64,
+    /// The partitions that may have an unreadable hint.
+    unreadable_partitions: BTreeSet<PartitionId>,
     changes: watch::Sender<u64>,
 }
 
@@ -68,10 +70,22 @@ struct Target {
     quorum_counted: u64,
     /// Number of hints by creation second.
     ages: BTreeMap<u64, u64>,
+    /// The same for the hints that did not count toward a quorum.
+    droppable_ages: BTreeMap<u64, u64>,
 }
 
 fn second(at: Wall) -> u64 {
     at.0 / 1000
+}
+
+/// Decrements a count, and removes it at zero.
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
+    if let Some(count) = counts.get_mut(key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(key);
+        }
+    }
 }
 
 impl HintStats {
@@ -117,7 +131,8 @@ impl HintStats {
         }
         let (state, changes) = (Mutex::new(state), watch::channel(0).0);
         let (max_bytes, largest) = (max_bytes.into(), largest.into());
-        let stats = Self { state, max_bytes, largest, unreadable, gaps, changes };
+        let stats =
+            Self { state, max_bytes, largest, unreadable, gaps, unreadable_partitions: doubtful.clone(), changes };
         doubtful.retain(|partition| stats.mark(*partition));
         Ok((stats, doubtful))
     }
@@ -151,6 +166,17 @@ impl HintStats {
     /// Returns the number of value hints by partition and read epoch.
     pub(super) fn value_hints_by_epoch(&self) -> BTreeMap<(PartitionId, u64), u64> {
         self.state.lock().value_hints.clone()
+    }
+
+    /// Returns whether the partition has a value hint that was read before `epoch`, or may have an unreadable hint.
+    pub(super) fn may_have_values_before(&self, partition: PartitionId, epoch: u64) -> bool {
+        self.unreadable_partitions.contains(&partition)
+            || self.state.lock().value_hints.range((partition, 0)..(partition, epoch)).next().is_some()
+    }
+
+    /// Returns the creation second of the oldest hint for `target` that did not count toward a quorum.
+    pub(crate) fn oldest_droppable(&self, target: StoreId) -> Option<Wall> {
+        self.state.lock().targets.get(&target)?.droppable_ages.keys().next().map(|second| Wall(second * 1000))
     }
 
     /// Returns the number of hints found unreadable at startup. An unreadable range counts as one.
@@ -252,23 +278,16 @@ impl State {
         if let Some(hinted) = kept(after) {
             *self.value_hints.entry(hinted).or_default() += 1;
         }
-        if let Some(hinted) = kept(before)
-            && let Some(count) = self.value_hints.get_mut(&hinted)
-        {
-            *count -= 1;
-            if *count == 0 {
-                self.value_hints.remove(&hinted);
-            }
+        if let Some(hinted) = kept(before) {
+            decrement(&mut self.value_hints, &hinted);
         }
         let waiting = self.targets.entry(target).or_default();
         if let Some(before) = before {
             let bytes = hint_size(stored, before);
             waiting.quorum_counted = waiting.quorum_counted.saturating_sub(before.owed.into());
-            if let Some(count) = waiting.ages.get_mut(&second(before.since)) {
-                *count -= 1;
-                if *count == 0 {
-                    waiting.ages.remove(&second(before.since));
-                }
+            decrement(&mut waiting.ages, &second(before.since));
+            if !before.owed {
+                decrement(&mut waiting.droppable_ages, &second(before.since));
             }
             (waiting.keys, waiting.bytes) = (waiting.keys.saturating_sub(1), waiting.bytes.saturating_sub(bytes));
             (self.keys, self.bytes) = (self.keys.saturating_sub(1), self.bytes.saturating_sub(bytes));
@@ -277,6 +296,9 @@ impl State {
             let bytes = hint_size(stored, after);
             waiting.quorum_counted += u64::from(after.owed);
             *waiting.ages.entry(second(after.since)).or_default() += 1;
+            if !after.owed {
+                *waiting.droppable_ages.entry(second(after.since)).or_default() += 1;
+            }
             (waiting.keys, waiting.bytes) = (waiting.keys + 1, waiting.bytes + bytes);
             (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
         }
