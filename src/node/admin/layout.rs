@@ -5,14 +5,12 @@
 //! members it is waiting for. It keeps at most [`PlanCache::MOST`] plans, [`MAX_HISTORY`] layouts and one wait per member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tracing::{info, warn};
 
 use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
-use crate::dynamo::replica::range_of;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
     PlanRequest, PlanView, SkipRequest, not_a_fleet_error,
@@ -28,9 +26,9 @@ use crate::node::Node;
 use crate::node::buckets::stranded;
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, Env};
-use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::ring::auto::idle_members;
 use crate::protocol::ring::change::{SuccessorError, SuccessorKind, classify_successor};
+use crate::protocol::ring::holders::partition_owners;
 use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::movers::Movers;
 use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage};
@@ -38,15 +36,11 @@ use crate::protocol::ring::operations::{self, Consent, MemberTransition, Plan, P
 use crate::protocol::ring::risk::{Pledge, ReplicaShortfall};
 use crate::protocol::ring::{Chain, ChainView, Layout, Member};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, PartitionId, StoreId, Wall};
+use crate::protocol::types::{Mono, StoreId, Wall};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of layouts whose outcome is kept.
 const MAX_HISTORY: usize = 64;
-/// Lifetime of the cached partition size estimate.
-const SIZE_ESTIMATE_TTL: Duration = Duration::from_secs(60);
-/// Maximum partitions and bytes to scan for a size estimate.
-const SIZE_SAMPLE_LIMITS: (usize, u64) = (16, 4 << 20);
 
 /// In-memory plans, waits and layout history for the admin API.
 #[derive(Debug, Default)]
@@ -57,7 +51,6 @@ pub(super) struct LayoutAdminState {
     history: VecDeque<ObservedLayout>,
     /// The layout history at the previous observation.
     previous_chain: Option<Chain>,
-    size_estimate: Option<(Mono, Option<u64>)>,
 }
 
 /// A layout, the time at which this node first saw it, and its outcome.
@@ -513,18 +506,17 @@ impl LayoutOperations {
         Ok(change_started(&next))
     }
 
-    /// Estimates the size of one partition replica from a local sample. Returns `None` if partitions are too large to
-    /// scan.
+    /// Returns the mean bytes of keys and values in this node's partitions, or `None` if it has counted none.
     fn partition_bytes(&self, snapshot: &LayoutSnapshot) -> Option<u64> {
-        let now = self.node.env.clock.now();
-        let kept = self.state().size_estimate;
-        if let Some((_, bytes)) = kept.filter(|(at, _)| now.since(*at) < SIZE_ESTIMATE_TTL) {
-            return bytes;
-        }
-        let bytes =
-            estimate_partition_size(&**self.node.replica.storage(), &snapshot.newest().partitions_of(snapshot.me));
-        self.state().size_estimate = Some((now, bytes));
-        bytes
+        let bytes_of = |partition| {
+            let mut bytes = 0;
+            let is_counted = self.node.replica.visit_sizes(partition, |_, size| bytes += size.bytes);
+            is_counted.then_some(bytes)
+        };
+        let newest = snapshot.newest();
+        let owned = newest.grid().partitions().filter(|at| partition_owners(newest, *at).contains(&snapshot.me));
+        let sizes: Vec<u64> = owned.filter_map(bytes_of).collect();
+        sizes.iter().sum::<u64>().checked_div(sizes.len() as u64)
     }
 }
 
@@ -538,33 +530,6 @@ fn down_mover_warnings(snapshot: &LayoutSnapshot, next: &Layout, is_up: impl Fn(
     let warning =
         |member: &Member| format!("{} is down, and this change waits for it, because it must move data", member.name);
     next.members().iter().filter(is_awaited).map(warning).collect()
-}
-
-/// Returns the mean size in bytes of a sample of the partitions.
-fn estimate_partition_size(storage: &dyn Storage, partitions: &[PartitionId]) -> Option<u64> {
-    let (max, budget) = SIZE_SAMPLE_LIMITS;
-    let step = partitions.len().div_ceil(max).max(1);
-    let (mut left, mut sizes) = (budget, Vec::new());
-    for partition in partitions.iter().step_by(step) {
-        let (from, to) = range_of(*partition);
-        let to = to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
-        let mut size = 0;
-        for entry in storage.scan(Keyspace::Objects, Bound::Included(&from), to) {
-            let (key, value) = entry.ok()?;
-            size += (key.len() + value.len()) as u64;
-            if size > left {
-                // The budget is spent. Use only the fully scanned partitions.
-                return mean(&sizes);
-            }
-        }
-        left -= size;
-        sizes.push(size);
-    }
-    mean(&sizes)
-}
-
-fn mean(sizes: &[u64]) -> Option<u64> {
-    sizes.iter().sum::<u64>().checked_div(sizes.len() as u64)
 }
 
 #[cfg(test)]

@@ -1,7 +1,4 @@
 use super::*;
-use crate::platform::env::Entropy;
-use crate::platform::storage::Batch;
-use crate::platform::storage::memory::MemoryDisk;
 use crate::protocol::ring::change::abort;
 use crate::protocol::ring::{BucketSettings, Chain, Grid, Tracker, Trackers, planner};
 use crate::protocol::types::NodeId;
@@ -91,22 +88,4 @@ fn tracks_layout_outcomes_and_wait_start_times() {
         layout_admin.stage_of("layout-9-0123456789abcdef", LayoutChangeStage::Unheard),
         (LayoutChangeStage::Unheard, None)
     );
-}
-
-#[test]
-fn partition_size_is_sampled_within_a_byte_budget() {
-    let storage = MemoryDisk::new(Arc::new(Entropy::seeded(1))).open().unwrap();
-    let mut batch = Batch::new();
-    for partition in 0..64u32 {
-        let key = [&partition.to_be_bytes()[..], b"key!"].concat();
-        batch.put(Keyspace::Objects, key, vec![0; 92]);
-    }
-    storage.commit(batch, crate::platform::storage::Durability::Flush).unwrap();
-    let partitions: Vec<PartitionId> = (0..64).map(PartitionId).collect();
-    assert_eq!(estimate_partition_size(&storage, &partitions), Some(100));
-    assert_eq!(estimate_partition_size(&storage, &[]), None);
-    let mut batch = Batch::new();
-    batch.put(Keyspace::Objects, [&0u32.to_be_bytes()[..], b"large"].concat(), vec![0; 5 << 20]);
-    storage.commit(batch, crate::platform::storage::Durability::Flush).unwrap();
-    assert_eq!(estimate_partition_size(&storage, &partitions), None, "the first partition exceeds the scan budget");
 }
