@@ -21,6 +21,8 @@ mod collections;
 mod context_pruning;
 #[cfg(feature = "unstable")]
 mod degraded;
+#[cfg(all(feature = "unstable", feature = "redis"))]
+mod disk_reads;
 mod dot_assignment;
 mod down_members;
 mod exclusion;
