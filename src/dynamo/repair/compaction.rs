@@ -1,8 +1,8 @@
 //! The worker that returns the space of deleted data to the file system.
 //!
 //! The storage engine compacts only in response to writes, and deletions are too small to prompt it. This worker
-//! compacts the whole store once a tenth of it is deleted data, or sooner if the disk is filling. It works in steps,
-//! which bound the temporary space and the delay of a pause or shutdown.
+//! compacts the key ranges of which a tenth is deleted data, or less if the disk is filling. A run that an operator starts
+//! compacts the whole store. It works in steps, which bound the temporary space and the delay of a pause or shutdown.
 
 use std::time::Duration;
 
@@ -11,19 +11,18 @@ use tracing::{info, warn};
 
 use super::pacer::Priority;
 use super::worker::{RunSignal, Worker, WorkerRegistry};
-use crate::dynamo::cluster::NodeContext;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::replica::Replica;
 use crate::platform::env::Env;
-use crate::platform::storage::{COMPACTION_INPUT, StorageError, Usage};
+use crate::platform::storage::{COMPACTION_INPUT, CompactionPlan, StorageError, Urgency, Usage};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum polls to wait for ongoing deletions to finish.
 const MAX_DEFERRALS: u32 = 20;
-/// Interval after a run as a multiple of its working time. It limits how often the whole store is rewritten, even on an
-/// idle node.
+/// Interval after a run as a multiple of its working time. It limits how often data is rewritten, even on an idle node.
 const INTERVAL_FACTOR: u32 = 4;
-/// Least amount of deleted data that starts an automatic run.
-const MIN_GARBAGE: u64 = 1 << 20;
+/// Least interval after a failed run, because each attempt checks every table file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, PartialEq, Eq, Error)]
 enum CompactionError {
@@ -37,7 +36,7 @@ enum CompactionError {
 
 /// Starts the compaction worker, if the store keeps its data in files.
 pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
-    let NodeContext { env, replica, .. } = context;
+    let NodeContext { env, replica, layout_manager, .. } = context;
     if replica.storage().maintenance().is_some() {
         let worker = registry.register("compaction", "Frees the disk space of deleted data.", None);
         let signal = worker.run_signal();
@@ -47,10 +46,32 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
             worker,
             garbage: 0,
             deferrals: 0,
+            declined: None,
             busy: Duration::ZERO,
         };
         env.tasks.spawn(compactor.run(signal));
+        env.tasks.spawn(enable_zstd(replica.clone(), layout_manager.clone()));
     }
+}
+
+/// Turns zstd on once the stored layout keeps older releases, which may be unable to read it, from starting.
+async fn enable_zstd(replica: Replica, manager: LayoutManager) {
+    let mut changes = manager.changes();
+    while manager.newest().and_then(|layout| layout.lowest_release()).is_none() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+    match replica.maintain(|store| store.enable_zstd()).await {
+        Ok(()) => info!("compactions into the last level use zstd"),
+        Err(error) => warn!(%error, "cannot turn zstd on; the store keeps using LZ4, which takes more disk space"),
+    }
+}
+
+/// The extent of a run.
+enum Scope {
+    WholeStore,
+    Ranges(CompactionPlan),
 }
 
 struct Compactor {
@@ -59,8 +80,10 @@ struct Compactor {
     worker: Worker,
     /// The garbage estimate at the previous poll.
     garbage: u64,
-    /// Consecutive polls at which a run was worthwhile but deletions were continuing.
+    /// Consecutive polls at which deletions were continuing.
     deferrals: u32,
+    /// The garbage estimate and urgency for which no range was worth compacting.
+    declined: Option<(u64, Urgency)>,
     /// Time spent compacting in the last run.
     busy: Duration,
 }
@@ -72,14 +95,17 @@ impl Compactor {
             self.worker.record_error(error.to_string());
         }
         let mut last_error = None;
+        let mut interval = POLL_INTERVAL;
         loop {
-            let interval = POLL_INTERVAL.max(std::mem::take(&mut self.busy) * INTERVAL_FACTOR);
-            if !self.worker.wait_for_next_run(&mut signal, interval).await && !self.is_due().await {
-                continue;
-            }
+            let is_requested = self.worker.wait_for_next_run(&mut signal, interval).await;
+            interval = POLL_INTERVAL;
+            let scope = if is_requested { Some(Scope::WholeStore) } else { self.poll().await.map(Scope::Ranges) };
+            let Some(scope) = scope else { continue };
             let _run = self.worker.begin();
-            let failed = self.compact().await.err();
+            let failed = self.compact(scope).await.err();
+            interval = interval.max(std::mem::take(&mut self.busy) * INTERVAL_FACTOR);
             if let Some(error) = &failed {
+                interval = interval.max(RETRY_INTERVAL);
                 self.worker.record_error(error.to_string());
                 if failed != last_error {
                     warn!(%error, "cannot free the disk space of deleted data");
@@ -104,13 +130,22 @@ impl Compactor {
         free / 2 < reserve
     }
 
-    async fn is_due(&mut self) -> bool {
-        let Ok(Usage { total, garbage }) = self.usage().await else { return false };
-        let worthwhile = garbage >= MIN_GARBAGE && (garbage >= total / 10 || self.is_disk_filling());
-        let growing = garbage > std::mem::replace(&mut self.garbage, garbage);
-        let defer = worthwhile && growing && self.deferrals < MAX_DEFERRALS;
-        self.deferrals = if defer { self.deferrals + 1 } else { 0 };
-        worthwhile && !defer
+    /// Returns the compaction that is due, if any. Planning lists every table file, so it waits for a change.
+    async fn poll(&mut self) -> Option<CompactionPlan> {
+        let garbage = self.replica.maintain(|store| store.poll_garbage()).await.ok()?;
+        let is_growing = garbage > std::mem::replace(&mut self.garbage, garbage);
+        if is_growing && self.deferrals < MAX_DEFERRALS {
+            self.deferrals += 1;
+            return None;
+        }
+        self.deferrals = 0;
+        let urgency = if self.is_disk_filling() { Urgency::DiskFilling } else { Urgency::Normal };
+        if self.declined == Some((garbage, urgency)) {
+            return None;
+        }
+        let plan = self.replica.maintain(move |store| store.plan_compaction(urgency)).await.ok()?;
+        self.declined = plan.is_none().then_some((garbage, urgency));
+        plan
     }
 
     /// Fails if a run could fill the disk, which would make the node read-only.
@@ -118,18 +153,27 @@ impl Compactor {
         let (shared, overlapping) =
             self.replica.maintain(|store| Ok((store.shared_bytes(), store.overlapping_bytes()))).await?;
         let (free, reserve) = self.space();
-        // A run writes all live data and frees only the unshared files.
-        if free.saturating_sub(reserve) < shared.saturating_sub(usage.garbage) {
+        // A run writes the live data that it reads, and frees only the unshared files.
+        if free.saturating_sub(reserve) < shared.min(usage.total).saturating_sub(usage.garbage) {
             return Err(CompactionError::SharedWithSnapshots);
         }
         let needed = temporary_space(usage, overlapping);
         if free < needed { Err(CompactionError::NoSpace(needed)) } else { Ok(()) }
     }
 
-    async fn compact(&mut self) -> Result<(), CompactionError> {
+    async fn compact(&mut self, scope: Scope) -> Result<(), CompactionError> {
         let before = self.usage().await?;
-        self.check_space(before).await?;
-        let steps = self.replica.maintain(|store| store.begin_compaction()).await?;
+        let steps = match scope {
+            Scope::WholeStore => {
+                self.check_space(before).await?;
+                self.replica.maintain(|store| store.begin_compaction()).await?
+            }
+            Scope::Ranges(plan) => {
+                self.check_space(plan.usage).await?;
+                self.replica.maintain(|store| store.flush_buffers()).await?;
+                plan.steps
+            }
+        };
         let total = steps.len() as u64;
         for (done, step) in (0..).zip(steps) {
             self.worker.progress(done, total);

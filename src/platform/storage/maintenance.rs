@@ -8,6 +8,9 @@ use super::{Keyspace, StorageError};
 /// Bytes that one compaction reads at most, unless more files [overlap](Maintenance::overlapping_bytes).
 pub(crate) const COMPACTION_INPUT: u64 = 512 << 20;
 
+/// Least amount of deleted data that starts an automatic compaction.
+const MIN_GARBAGE: u64 = 1 << 20;
+
 /// File-level operations of a store. All but [`Maintenance::damage`] may block on the disk for seconds.
 pub trait Maintenance {
     /// Moves all buffered writes into table files, so that no data depends on the write-ahead log.
@@ -34,6 +37,29 @@ pub trait Maintenance {
     /// Rewrites one key range without its deleted and overwritten data.
     fn compact_step(&self, step: &CompactionStep) -> Result<(), StorageError>;
 
+    /// Returns the estimated bytes of deleted data, and does a part of [`Maintenance::check`]. It is called every few
+    /// seconds, so its cost should not grow with the store.
+    #[doc(hidden)]
+    fn poll_garbage(&self) -> Result<u64, StorageError> {
+        self.check().map(|()| self.usage().garbage)
+    }
+
+    /// Plans a compaction of the ranges with enough deleted data, if there are any.
+    #[doc(hidden)]
+    fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
+        let usage = self.usage();
+        if !usage.is_worth_compacting(urgency) {
+            return Ok(None);
+        }
+        Ok(Some(CompactionPlan { steps: self.begin_compaction()?, usage }))
+    }
+
+    /// Compresses the last level with zstd until the store is closed. Releases before 0.6.0 may be unable to read that.
+    #[doc(hidden)]
+    fn enable_zstd(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Makes a commit on a full disk wait for space instead of failing, and counts it in `waiters` meanwhile. `None`
     /// ends that, also for the commits that are waiting. Does not block.
     #[doc(hidden)]
@@ -56,6 +82,36 @@ pub struct Usage {
     pub total: u64,
     /// The part of `total` that is deleted data.
     pub garbage: u64,
+}
+
+impl Usage {
+    /// Returns whether the share of deleted data justifies rewriting the rest.
+    pub(super) fn has_enough_garbage(self, urgency: Urgency) -> bool {
+        self.garbage > if urgency == Urgency::DiskFilling { 0 } else { self.total / 10 }
+    }
+
+    pub(super) fn is_worth_compacting(self, urgency: Urgency) -> bool {
+        self.garbage >= MIN_GARBAGE && self.has_enough_garbage(urgency)
+    }
+}
+
+/// The need for the space of deleted data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Urgency {
+    /// A range is compacted once a tenth of it is deleted.
+    Normal,
+    /// Every range with deleted data is compacted.
+    DiskFilling,
+}
+
+/// A compaction of some ranges, which begins with [`Maintenance::flush_buffers`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct CompactionPlan {
+    pub(crate) steps: Vec<CompactionStep>,
+    /// The data that the steps read.
+    pub(crate) usage: Usage,
 }
 
 /// A key range to compact.

@@ -27,6 +27,8 @@ pub mod rocks;
 
 pub use copies::{Copies, CopyFile, CopySize};
 pub(crate) use maintenance::COMPACTION_INPUT;
+#[doc(hidden)]
+pub use maintenance::{CompactionPlan, Urgency};
 pub use maintenance::{CompactionStep, Maintenance, Usage};
 
 pub use compat::*;

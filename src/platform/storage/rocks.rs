@@ -27,6 +27,7 @@ mod garbage;
 mod lock;
 mod maintenance;
 mod open;
+mod reclaim;
 mod reopen;
 mod scan;
 mod tables;
@@ -36,13 +37,13 @@ mod watermark;
 use std::fs::{self, File};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rocksdb::{
-    ColumnFamily, DB, Direction, Error, ErrorKind, Range, ReadOptions, WriteBatch, WriteOptions,
+    ColumnFamily, DB, Direction, Error, ErrorKind, LiveFile, Range, ReadOptions, WriteBatch, WriteOptions,
     checkpoint::Checkpoint, properties,
 };
 
@@ -112,8 +113,12 @@ pub struct RocksStorage {
     /// `None` if the store was opened read-only, as is `damage`.
     synced: Option<SyncWatermark>,
     damage: Option<DamageMarker>,
-    /// Estimates of deleted data in the keyspaces that contain values.
-    garbage: [(Keyspace, Garbage); 2],
+    /// Indexed by keyspace.
+    garbage: [Mutex<Garbage>; Keyspace::ALL.len()],
+    /// Whether a range was deleted since the last [`Maintenance::flush_buffers`].
+    has_buffered_range_deletes: AtomicBool,
+    /// The table files that the current round of polls has yet to check.
+    unchecked_tables: Mutex<Vec<LiveFile>>,
     /// The first commit error. Once set, the store is read-only.
     failed: OnceLock<String>,
     /// Counts the commits that wait for free space. `None` if they fail instead.
@@ -288,15 +293,19 @@ impl Storage for RocksStorage {
         if changes == 0 {
             return if durability == Durability::Flush { self.flush() } else { Ok(Committed::default()) };
         }
-        self.sample_deletions(&batch)?;
+        let deletions = self.measure_deletions(&ranges, &batch);
         if durability == Durability::Os {
             self.write_with_stall_retry(&ranges, &batch, &self.write)?;
-            return Ok(Committed::default());
+        } else {
+            // Each change takes a sequence number, so this batch ends at `covered`, or later with concurrent commits.
+            let covered = self.db.latest_sequence_number() + u64::try_from(changes).unwrap_or(0);
+            self.write_with_stall_retry(&ranges, &batch, &self.write_sync)?;
+            self.mark_synced(covered);
         }
-        // Each change takes a sequence number, so this batch ends at `covered`, or later with concurrent commits.
-        let covered = self.db.latest_sequence_number() + u64::try_from(changes).unwrap_or(0);
-        self.write_with_stall_retry(&ranges, &batch, &self.write_sync)?;
-        self.mark_synced(covered);
+        if !ranges.is_empty() {
+            self.has_buffered_range_deletes.store(true, Ordering::Relaxed);
+        }
+        self.record_deletions(deletions);
         Ok(Committed::default())
     }
 

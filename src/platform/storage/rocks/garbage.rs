@@ -1,60 +1,189 @@
-//! Estimates how much of a column family is deleted data.
+//! Remembers where a keyspace has deleted data, and about how much. RocksDB knows neither.
 //!
-//! RocksDB counts deletions but does not know the size of the values they hide. The estimate is the larger of two: the
-//! deleted share of the entries, which survives a restart, and a sample of the deleted values' sizes, which notices a
-//! few large values among many small ones.
+//! Each deletion is appended to a file, which is rewritten when its ranges are merged or compacted. The file is never
+//! synced: losing it only leaves some space to RocksDB's own compactions.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
-use rocksdb::{ColumnFamily, DB, properties};
+use prost::Message;
+use tracing::debug;
 
-use crate::protocol::types::sync::Mutex;
+use super::successor;
+use crate::platform::storage::{CompactionStep, Keyspace};
 
-/// The garbage estimate of one column family.
-#[derive(Default)]
+const MAX_RANGES: usize = 4096;
+
+/// A half-open key range with deleted data. It may contain live data too.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(super) struct DeletedRange {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) from: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) to: Vec<u8>,
+    /// The estimated size of the deleted data.
+    #[prost(uint64, tag = "3")]
+    pub(super) bytes: u64,
+    /// The number of keys that were deleted one by one.
+    #[prost(uint64, tag = "4")]
+    pub(super) keys: u64,
+}
+
+impl DeletedRange {
+    /// Extends this range over one that does not start before it.
+    fn absorb(&mut self, next: &Self) {
+        if next.to > self.to {
+            self.to.clone_from(&next.to);
+        }
+        self.bytes = self.bytes.saturating_add(next.bytes);
+        self.keys = self.keys.saturating_add(next.keys);
+    }
+
+    pub(super) fn starts_after(&self, step: &CompactionStep) -> bool {
+        step.last.as_ref().is_some_and(|last| self.from > *last)
+    }
+
+    pub(super) fn ends_before(&self, step: &CompactionStep) -> bool {
+        step.first.as_ref().is_some_and(|first| self.to <= *first)
+    }
+
+    /// Returns the parts outside an overlapping step. They share the bytes according to their `size` on disk.
+    pub(super) fn outside(&self, step: &CompactionStep, size: impl Fn(&[u8], &[u8]) -> u64) -> Vec<Self> {
+        let before = step.first.clone().map(|first| (self.from.clone(), first));
+        let after = step.last.as_ref().map(|last| (successor(last), self.to.clone()));
+        let parts = before.into_iter().chain(after).filter(|(from, to)| from < to).map(|(from, to)| {
+            let share = size(&from, &to) as f64 / size(&self.from, &self.to).max(1) as f64;
+            let part_of = |total: u64| (total as f64 * share.min(1.0)) as u64;
+            Self { from, to, bytes: part_of(self.bytes), keys: part_of(self.keys) }
+        });
+        parts.filter(|part| part.bytes > 0).collect()
+    }
+}
+
+/// The deleted data of one keyspace.
 pub(super) struct Garbage {
-    /// Estimated bytes deleted since the last full compaction began.
-    sampled: AtomicU64,
-    /// The last estimate and the value of `sampled` behind it. Counting entries reads from every table file.
-    cached: Mutex<Option<(u64, u64)>>,
+    path: PathBuf,
+    /// May overlap, and are in no order.
+    ranges: Vec<DeletedRange>,
+    /// The ranges of the running compaction step, kept apart from later deletions.
+    compacting: Vec<DeletedRange>,
+    /// Whether the store had no file, as after an upgrade or a restore, so that earlier deletions are missing.
+    pub(super) is_incomplete: bool,
 }
 
 impl Garbage {
-    /// Records keys that are about to be deleted, taking the size of the first as typical.
-    pub(super) fn sample<'a>(&self, db: &DB, family: &ColumnFamily, mut keys: impl Iterator<Item = &'a [u8]>) {
-        let Some(first) = keys.next() else { return };
-        let size = first.len() + db.get_pinned_cf(family, first).ok().flatten().map_or(0, |value| value.len());
-        self.sampled.fetch_add(size as u64 * (1 + keys.count() as u64), Ordering::Relaxed);
+    pub(super) fn load(store: &Path, keyspace: Keyspace) -> Self {
+        let path = store.join(format!("DELETED-{}", keyspace.name()));
+        let contents = fs::read(&path);
+        let mut rest = contents.as_deref().unwrap_or_default();
+        let decoded = std::iter::from_fn(|| DeletedRange::decode_length_delimited(&mut rest).ok());
+        let ranges = decoded.filter(|range| range.from < range.to).collect();
+        Self { path, ranges, compacting: Vec::new(), is_incomplete: contents.is_err() }
     }
 
-    pub(super) fn reset(&self) {
-        self.sampled.store(0, Ordering::Relaxed);
-        *self.cached.lock() = None;
+    pub(super) fn ranges(&self) -> impl Iterator<Item = &DeletedRange> {
+        self.ranges.iter().chain(&self.compacting)
     }
 
-    pub(super) fn estimate(&self, db: &DB, family: &ColumnFamily) -> u64 {
-        let sampled = self.sampled.load(Ordering::Relaxed);
-        let mut cached = self.cached.lock();
-        match *cached {
-            Some((estimate, basis)) if basis == sampled => estimate,
-            _ => cached.insert((measure(db, family, sampled), sampled)).0,
+    pub(super) fn bytes(&self) -> u64 {
+        self.ranges().fold(0, |total, range| total.saturating_add(range.bytes))
+    }
+
+    pub(super) fn record(&mut self, deleted: Vec<DeletedRange>) {
+        let encoded = encode(deleted.iter());
+        self.ranges.extend(deleted);
+        if self.ranges.len() > MAX_RANGES {
+            return self.coalesce_and_save();
         }
+        let file = OpenOptions::new().append(true).create(true).open(&self.path);
+        log_failure(file.and_then(|mut file| file.write_all(&encoded)));
+    }
+
+    /// Sets the ranges that overlap `step` aside, and returns them. Those of a failed step count as before.
+    pub(super) fn begin_step(&mut self, step: &CompactionStep) -> Vec<DeletedRange> {
+        self.ranges.append(&mut self.compacting);
+        self.compacting =
+            self.ranges.extract_if(.., |range| !range.starts_after(step) && !range.ends_before(step)).collect();
+        self.compacting.clone()
+    }
+
+    /// Replaces the ranges of the step by their parts that it has not compacted.
+    pub(super) fn finish_step(&mut self, remaining: Vec<DeletedRange>) {
+        if !std::mem::take(&mut self.compacting).is_empty() {
+            self.ranges.extend(remaining);
+            self.coalesce_and_save();
+        }
+    }
+
+    fn coalesce_and_save(&mut self) {
+        self.ranges.sort();
+        // Ranges that merely overlap stay apart, or a wide one with few deletions would blur a purge inside it.
+        self.merge_neighbours(|range, next| range.to == next.from);
+        while self.ranges.len() > MAX_RANGES / 2 {
+            // Merging the smallest misplaces the least data.
+            let combined = |range: &DeletedRange, next: &DeletedRange| range.bytes.saturating_add(next.bytes);
+            let mut sizes: Vec<u64> = self.ranges.windows(2).map(|pair| combined(&pair[0], &pair[1])).collect();
+            let median = *sizes.select_nth_unstable(self.ranges.len() / 2).1;
+            self.merge_neighbours(|range, next| combined(range, next) <= median);
+        }
+        let temporary = self.path.with_extension("new");
+        log_failure(fs::write(&temporary, encode(self.ranges())).and_then(|()| fs::rename(&temporary, &self.path)));
+    }
+
+    fn merge_neighbours(&mut self, should_merge: impl Fn(&DeletedRange, &DeletedRange) -> bool) {
+        self.ranges.dedup_by(|next, range| {
+            let merges = should_merge(range, next);
+            if merges {
+                range.absorb(next);
+            }
+            merges
+        });
     }
 }
 
-fn measure(db: &DB, family: &ColumnFamily, sampled: u64) -> u64 {
-    let property = |name| db.property_int_value_cf(family, name).ok().flatten().unwrap_or(0);
-    let tables = db.property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
-    let in_tables = |label: &str| -> Option<u64> {
-        tables.as_ref()?.split(';').find_map(|field| field.trim().strip_prefix(label)?.parse().ok())
-    };
-    let deletions = in_tables("# deletions=").unwrap_or(0)
-        + property(properties::NUM_DELETES_ACTIVE_MEM_TABLE)
-        + property(properties::NUM_DELETES_IMM_MEM_TABLES);
-    let entries = in_tables("# entries=").unwrap_or(0)
-        + property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)
-        + property(properties::NUM_ENTRIES_IMM_MEM_TABLES);
-    let size = property(properties::LIVE_SST_FILES_SIZE) + property(properties::SIZE_ALL_MEM_TABLES);
-    let mean_value = size / entries.saturating_sub(deletions).max(1);
-    mean_value.saturating_mul(deletions).max(sampled).min(size)
+fn encode<'a>(ranges: impl Iterator<Item = &'a DeletedRange>) -> Vec<u8> {
+    ranges.flat_map(Message::encode_length_delimited_to_vec).collect()
+}
+
+fn log_failure(written: io::Result<()>) {
+    if let Err(error) = written {
+        debug!(%error, "cannot record deleted ranges; after a restart, their disk space may return later");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(from: u32, to: u32, bytes: u64) -> DeletedRange {
+        DeletedRange { from: from.to_be_bytes().into(), to: to.to_be_bytes().into(), bytes, keys: 0 }
+    }
+
+    #[test]
+    fn scattered_deletions_stay_bounded_and_do_not_blur_a_purge() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut garbage = Garbage::load(dir.path(), Keyspace::Objects);
+        garbage.record((0..5000).map(|n| range(50_000 + n, 50_001 + n, 1000)).collect());
+        for n in 0..20_000 {
+            garbage.record(vec![range(n * 10 + 1, n * 10 + 2, 1)]);
+        }
+        let reloaded = Garbage::load(dir.path(), Keyspace::Objects);
+        assert!(reloaded.ranges().count() <= MAX_RANGES);
+        assert_eq!(reloaded.bytes(), 5_020_000);
+        assert!(reloaded.ranges().any(|found| *found == range(50_000, 55_000, 5_000_000)));
+    }
+
+    #[test]
+    fn step_forgets_only_what_was_deleted_before_it_began() {
+        let dir = tempfile::tempdir().unwrap();
+        let step = CompactionStep { keyspace: Keyspace::Objects, first: None, last: None };
+        let mut garbage = Garbage::load(dir.path(), step.keyspace);
+        garbage.record(vec![range(1, 2, 100)]);
+        garbage.begin_step(&step);
+        garbage.record(vec![range(2, 3, 7)]);
+        assert_eq!(Garbage::load(dir.path(), step.keyspace).bytes(), 107);
+        garbage.finish_step(Vec::new());
+        assert_eq!(Garbage::load(dir.path(), step.keyspace).bytes(), 7);
+    }
 }

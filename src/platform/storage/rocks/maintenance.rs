@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rocksdb::{
     BottommostLevelCompaction, CompactOptions, Error, ErrorKind, LiveFile, WriteBatch, WriteOptions, properties,
@@ -10,7 +10,9 @@ use rocksdb::{
 use tracing::warn;
 
 use super::{RocksStorage, successor, tables, write_error};
-use crate::platform::storage::{Batch, Change, CompactionStep, Keyspace, Maintenance, Storage, StorageError, Usage};
+use crate::platform::storage::{
+    CompactionPlan, CompactionStep, Keyspace, Maintenance, Storage, StorageError, Urgency, Usage,
+};
 
 /// Table files of the last level, of about 64 MiB each, per compaction step.
 const FILES_PER_STEP: usize = 2;
@@ -18,6 +20,7 @@ const FILES_PER_STEP: usize = 2;
 impl Maintenance for RocksStorage {
     fn flush_buffers(&self) -> Result<(), StorageError> {
         self.writable()?;
+        self.has_buffered_range_deletes.store(false, Ordering::Relaxed);
         Keyspace::ALL.into_iter().try_for_each(|keyspace| {
             self.db.flush_cf(self.family(keyspace)?).map_err(|error| write_error(self.observe(&error)))
         })
@@ -36,27 +39,24 @@ impl Maintenance for RocksStorage {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        let probe = if self.background_errors() > 0 {
-            self.probe().map_err(|error| write_error(self.observe(&error)))
-        } else {
-            Ok(())
-        };
-        let tables = tables::check(&self.db, &self.path);
-        if let Err(StorageError::Corrupt { detail, .. }) = &tables {
-            self.record_damage(detail);
-        }
-        self.damage().map_or(probe.and(tables), |detail| {
-            Err(StorageError::Io(format!("a data file is corrupt ({detail}); stop the node and run `quorate salvage`")))
-        })
+        self.check_with(tables::check(&self.db, &self.path))
+    }
+
+    fn poll_garbage(&self) -> Result<u64, StorageError> {
+        self.check_next_tables().map(|()| self.garbage_bytes())
+    }
+
+    fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
+        self.plan(urgency)
+    }
+
+    fn enable_zstd(&self) -> Result<(), StorageError> {
+        self.compress_last_level("kZSTD")
     }
 
     fn usage(&self) -> Usage {
-        let estimates = self
-            .garbage
-            .iter()
-            .filter_map(|(keyspace, garbage)| Some(garbage.estimate(&self.db, self.family(*keyspace).ok()?)));
         let total = self.figures().map_or(0, |stats| stats.tables + stats.buffers);
-        Usage { total, garbage: estimates.sum::<u64>().min(total) }
+        Usage { total, garbage: self.garbage_bytes().min(total) }
     }
 
     fn shared_bytes(&self) -> u64 {
@@ -83,29 +83,69 @@ impl Maintenance for RocksStorage {
     }
 
     fn begin_compaction(&self) -> Result<Vec<CompactionStep>, StorageError> {
-        self.garbage.iter().for_each(|(_, garbage)| garbage.reset());
         self.flush_buffers()?;
         let files = self.db.live_files().map_err(|error| write_error(&error))?;
         Ok(Keyspace::ALL.into_iter().flat_map(|keyspace| steps(keyspace, &files)).collect())
     }
 
     fn compact_step(&self, step: &CompactionStep) -> Result<(), StorageError> {
-        self.check()?;
+        self.check_next_tables()?;
+        let garbage = &self.garbage[step.keyspace as usize];
+        let deleted = garbage.lock().begin_step(step);
+        let size = |from: &[u8], to: &[u8]| self.size_in_tables(step.keyspace, from, to);
+        let remaining = deleted.iter().flat_map(|range| range.outside(step, size)).collect();
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // By default, a file that is merely moved to the last level keeps its deletion markers.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         let errors = self.background_errors();
         self.db.compact_range_cf_opt(self.family(step.keyspace)?, step.first.as_ref(), step.last.as_ref(), &options);
-        self.check()?;
+        self.check_next_tables()?;
         if self.background_errors() > errors {
             return Err(StorageError::Io(format!("a compaction failed; {}/LOG has the cause", self.path.display())));
         }
+        garbage.lock().finish_step(remaining);
         Ok(())
     }
 }
 
 impl RocksStorage {
+    fn check_next_tables(&self) -> Result<(), StorageError> {
+        self.check_with(tables::check_next(&self.db, &self.path, &mut self.unchecked_tables.lock()))
+    }
+
+    /// Completes a check of the store, given the result for its table files.
+    fn check_with(&self, tables: Result<(), StorageError>) -> Result<(), StorageError> {
+        let probe = if self.background_errors() > 0 {
+            self.probe().map_err(|error| write_error(self.observe(&error)))
+        } else {
+            Ok(())
+        };
+        if let Err(StorageError::Corrupt { detail, .. }) = &tables {
+            self.record_damage(detail);
+        }
+        self.damage().map_or(probe.and(tables), |detail| {
+            Err(StorageError::Io(format!("a data file is corrupt ({detail}); stop the node and run `quorate salvage`")))
+        })
+    }
+
+    /// Fails and changes nothing if RocksDB was built without the algorithm.
+    fn compress_last_level(&self, algorithm: &str) -> Result<(), StorageError> {
+        let options = [
+            ("bottommost_compression", algorithm),
+            ("bottommost_compression_opts", "{level=1;enabled=true}"),
+            // There are no blob files, but RocksDB checks that it has this algorithm, and not that of the last level.
+            ("blob_compression_type", algorithm),
+        ];
+        // Twice the default size makes small records a tenth smaller, and cheaper to compress.
+        let larger_blocks = [("block_based_table_factory", "{block_size=8192}")];
+        let set = |keyspace, options: &[(&str, &str)]| {
+            self.db.set_options_cf(self.family(keyspace)?, options).map_err(|error| write_error(&error))
+        };
+        set(Keyspace::Index, &options)?;
+        set(Keyspace::Objects, &[&options[..], &larger_blocks[..]].concat())
+    }
+
     /// Records `error` as damage if it reports corruption or an unreadable table file.
     pub(super) fn observe<'e>(&self, error: &'e Error) -> &'e Error {
         if self.damage().is_none() && (error.kind() == ErrorKind::Corruption || tables::is_unreadable(&self.db, error))
@@ -126,18 +166,6 @@ impl RocksStorage {
         }
     }
 
-    /// Adds a batch's deletions to the garbage estimates. Call before committing it.
-    pub(super) fn sample_deletions(&self, batch: &Batch) -> Result<(), StorageError> {
-        for (keyspace, garbage) in &self.garbage {
-            let deleted = batch.changes().iter().filter_map(|change| match change {
-                Change::Delete(changed, key) if changed == keyspace => Some(&key[..]),
-                _ => None,
-            });
-            garbage.sample(&self.db, self.family(*keyspace)?, deleted);
-        }
-        Ok(())
-    }
-
     fn background_errors(&self) -> u64 {
         self.db.property_int_value(properties::BACKGROUND_ERRORS).ok().flatten().unwrap_or(0)
     }
@@ -155,13 +183,14 @@ impl RocksStorage {
 }
 
 /// Divides a keyspace at the file boundaries of its last level.
-fn steps(keyspace: Keyspace, files: &[LiveFile]) -> Vec<CompactionStep> {
+pub(super) fn steps(keyspace: Keyspace, files: &[LiveFile]) -> Vec<CompactionStep> {
     let files = || files.iter().filter(|file| file.column_family_name == keyspace.name());
-    let Some(level) = files().map(|file| file.level).max() else { return Vec::new() };
+    let level = files().map(|file| file.level).max().unwrap_or(0);
     // Level-0 files overlap, so they have no useful boundaries.
     let last_level = files().filter(|file| level > 0 && file.level == level);
     let mut ends: Vec<Vec<u8>> = last_level.filter_map(|file| file.end_key.clone()).collect();
     ends.sort();
+    ends.dedup();
     ends.pop();
     let ends = ends.into_iter().skip(FILES_PER_STEP - 1).step_by(FILES_PER_STEP).map(Some).chain([None]);
     let mut next = None;
@@ -174,10 +203,14 @@ fn steps(keyspace: Keyspace, files: &[LiveFile]) -> Vec<CompactionStep> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use bytes::Bytes;
+
     use super::*;
     use crate::platform::env::Entropy;
     use crate::platform::storage::rocks::RocksOptions;
-    use crate::platform::storage::{Copies, Durability};
+    use crate::platform::storage::{Batch, Copies, Durability};
 
     /// Writes `count` incompressible values of 4 KiB under random keys.
     fn write(store: &RocksStorage, entropy: &Entropy, count: usize) {
@@ -216,5 +249,138 @@ mod tests {
             store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
             assert!(store.shared_bytes() > 1 << 20, "snapshot {number} started a compaction");
         }
+    }
+
+    fn key(n: u32) -> Bytes {
+        Bytes::copy_from_slice(&n.to_be_bytes())
+    }
+
+    /// Opens a store that compacts only on request. It is scaled down, so that 32 MiB is a large store.
+    fn open_with_small_files(dir: &Path) -> RocksStorage {
+        let store = RocksStorage::open(dir, &RocksOptions::default()).unwrap();
+        let options = [
+            ("target_file_size_base", "262144"),
+            ("max_bytes_for_level_base", "4194304"),
+            ("max_compaction_bytes", "2097152"),
+            ("disable_auto_compactions", "true"),
+        ];
+        store.db.set_options_cf(store.family(Keyspace::Objects).unwrap(), &options).unwrap();
+        store
+    }
+
+    /// Creates a store with 8,192 consecutive keys and 32 MiB in its last level.
+    fn filled(dir: &Path) -> RocksStorage {
+        let store = open_with_small_files(dir);
+        let entropy = Entropy::seeded(1);
+        let mut batch = Batch::new();
+        for n in 0..8192 {
+            batch.put(Keyspace::Objects, key(n), Vec::from_iter((0..512).flat_map(|_| entropy.u64().to_le_bytes())));
+        }
+        store.commit(batch, Durability::Os).unwrap();
+        store.compact().unwrap();
+        store
+    }
+
+    fn delete_keys(store: &RocksStorage, keys: impl Iterator<Item = u32>) {
+        let mut batch = Batch::new();
+        keys.for_each(|n| batch.delete(Keyspace::Objects, key(n)));
+        store.commit(batch, Durability::Os).unwrap();
+    }
+
+    /// Runs an automatic compaction, and checks the bytes that it frees and the most that it may replace.
+    fn assert_reclaims(store: &RocksStorage, freed: usize, replaced: usize) {
+        store.poll_garbage().unwrap();
+        let before = store.db.live_files().unwrap();
+        let plan = store.plan_compaction(Urgency::Normal).unwrap().unwrap();
+        store.flush_buffers().unwrap();
+        plan.steps.iter().for_each(|step| store.compact_step(step).unwrap());
+        let after = store.db.live_files().unwrap();
+        let only_in = |files: &[LiveFile], others: &[LiveFile]| -> usize {
+            files.iter().filter(|file| others.iter().all(|other| other.name != file.name)).map(|file| file.size).sum()
+        };
+        let read = only_in(&before, &after);
+        let written = only_in(&after, &before);
+        assert!(read <= replaced && read >= written + freed, "replaced {read} bytes by {written}");
+        assert_eq!(store.plan_compaction(Urgency::Normal), Ok(None));
+    }
+
+    #[test]
+    fn only_deleted_ranges_are_compacted_even_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = filled(dir.path());
+        for n in (1000..1500).chain(7000..7100).step_by(50) {
+            let range = (Keyspace::Objects, key(n), key(n + 50));
+            store.commit_with_range_deletes(&[range], Batch::new(), Durability::Os).unwrap();
+        }
+        drop(store);
+        let store = open_with_small_files(dir.path());
+        assert_reclaims(&store, 2 << 20, 5 << 20);
+    }
+
+    #[test]
+    fn deleted_keys_are_compacted_only_where_they_are_dense() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = filled(dir.path());
+        delete_keys(&store, 1000..1600);
+        assert_reclaims(&store, 2 << 20, 4 << 20);
+        (2000..8000).step_by(20).for_each(|n| delete_keys(&store, n..=n));
+        assert_eq!(store.plan_compaction(Urgency::Normal), Ok(None));
+        assert!(store.plan_compaction(Urgency::DiskFilling).unwrap().is_some());
+    }
+
+    #[test]
+    fn deletions_of_an_older_release_are_compacted() {
+        let dir = tempfile::tempdir().unwrap();
+        delete_keys(&filled(dir.path()), 0..4096);
+        std::fs::remove_file(dir.path().join("store/DELETED-objects")).unwrap();
+        assert_reclaims(&open_with_small_files(dir.path()), 15 << 20, 33 << 20);
+    }
+
+    #[test]
+    fn range_deleted_from_the_buffers_asks_for_a_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with_small_files(dir.path());
+        write(&store, &Entropy::seeded(1), 1024);
+        assert_eq!(store.plan_compaction(Urgency::Normal), Ok(None));
+        let all = (Keyspace::Objects, key(0), key(u32::MAX));
+        store.commit_with_range_deletes(&[all], Batch::new(), Durability::Os).unwrap();
+        assert!(store.plan_compaction(Urgency::Normal).unwrap().is_some());
+        store.flush_buffers().unwrap();
+        assert!(store.usage().total < 1 << 20);
+    }
+
+    #[test]
+    fn polls_check_a_few_table_files_each_and_all_in_turn() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = filled(dir.path());
+        store.unchecked_tables.lock().clear();
+        let files = store.db.live_files().unwrap();
+        std::fs::remove_file(store.path.join(&files[0].name[1..])).unwrap();
+        let polls = (1..100).find(|_| store.poll_garbage().is_err()).unwrap();
+        assert!(polls > 1 && polls == files.len().div_ceil(tables::FILES_PER_POLL), "{polls}");
+    }
+
+    #[test]
+    fn zstd_shrinks_json_records_and_an_unlinked_algorithm_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
+        let entropy = Entropy::seeded(1);
+        let mut batch = Batch::new();
+        for _ in 0..20_000 {
+            let id = format!("{:016x}", entropy.u64());
+            let [user, time, total] = [1_000_000, 100_000_000, 100_000].map(|limit| entropy.below(limit));
+            let json =
+                format!(r#"{{"id":"{id}","email":"user{user}@example.com","created":17{time},"total":{total}}}"#);
+            batch.put(Keyspace::Objects, id, json);
+        }
+        store.commit(batch, Durability::Os).unwrap();
+        let compacted_size = || store.compact().map(|()| store.figures().unwrap().tables).unwrap();
+        let lz4 = compacted_size();
+        // Only Windows has this algorithm.
+        assert!(store.compress_last_level("kXpressCompression").is_err());
+        assert!(compacted_size().abs_diff(lz4) < lz4 / 100);
+        store.enable_zstd().unwrap();
+        let zstd = compacted_size();
+        assert!(zstd < lz4 * 8 / 10, "{zstd} of {lz4}");
     }
 }

@@ -14,6 +14,7 @@ use super::watermark::SyncWatermark;
 use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, open_error, tables};
 use crate::platform::storage::directories::{self, Directories, with_path};
 use crate::platform::storage::{Keyspace, StorageError};
+use crate::protocol::types::sync::Mutex;
 
 impl RocksStorage {
     /// Opens the store in `data_dir`, creating it if necessary.
@@ -97,7 +98,9 @@ impl RocksStorage {
                 .staging_in(data_dir),
             synced: None,
             damage: None,
-            garbage: [Keyspace::Objects, Keyspace::Hints].map(|keyspace| (keyspace, Garbage::default())),
+            garbage: Keyspace::ALL.map(|keyspace| Mutex::new(Garbage::load(&data_dir.join(DIRECTORY), keyspace))),
+            has_buffered_range_deletes: Default::default(),
+            unchecked_tables: Default::default(),
             failed: OnceLock::new(),
             space_waiters: Default::default(),
             cache_policies: Default::default(),

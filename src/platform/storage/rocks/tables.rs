@@ -14,16 +14,33 @@ use crate::platform::storage::{Keyspace, StorageError};
 const RESOURCE_ERRORS: [&str; 4] =
     ["Too many open files", "Cannot allocate memory", "No space left on device", "Disk quota exceeded"];
 
+pub(super) const FILES_PER_POLL: usize = 64;
+
 /// Fails with [`StorageError::Corrupt`] if a live table file in `directory` is missing or has the wrong size.
 pub(super) fn check(db: &DB, directory: &Path) -> Result<(), StorageError> {
-    let live_files = || db.live_files().map_err(|error| open_error(&error));
+    check_files(db, directory, live_files(db)?)
+}
+
+/// Like [`check`], for the next few of the `unchecked` files. Lists the files again once none is left.
+pub(super) fn check_next(db: &DB, directory: &Path, unchecked: &mut Vec<LiveFile>) -> Result<(), StorageError> {
+    if unchecked.is_empty() {
+        *unchecked = live_files(db)?;
+    }
+    check_files(db, directory, unchecked.split_off(unchecked.len().saturating_sub(FILES_PER_POLL)))
+}
+
+fn live_files(db: &DB) -> Result<Vec<LiveFile>, StorageError> {
+    db.live_files().map_err(|error| open_error(&error))
+}
+
+fn check_files(db: &DB, directory: &Path, files: Vec<LiveFile>) -> Result<(), StorageError> {
     let mut damaged = Vec::new();
-    for file in live_files()? {
+    for file in files {
         damaged.extend(describe_damage(directory, &file)?.map(|detail| (file.name, detail)));
     }
     if !damaged.is_empty() {
         // A compaction may have replaced a file since the first listing.
-        let live = live_files()?;
+        let live = live_files(db)?;
         damaged.retain(|(name, _)| live.iter().any(|file| file.name == *name));
     }
     let detail = match &damaged[..] {
