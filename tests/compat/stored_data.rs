@@ -196,6 +196,22 @@ async fn open_data_directories(release: Release) {
     let (merged, _) = read(&servers[2], "plain/siblings", "all").await;
     assert_eq!(merged["siblings"].as_array().unwrap().len(), 1, "the old context supersedes both siblings");
     assert_eq!(merged["siblings"][0]["value"], "merged");
+    if matches!(release, Release::V0_5_0) {
+        assert_zstd_starts_on_request(&mut servers).await;
+        assert_eq!(read(&servers[2], "plain/siblings", "all").await.0["siblings"], merged["siblings"]);
+    }
+}
+
+async fn assert_zstd_starts_on_request(servers: &mut [Server]) {
+    let uses_zstd = |server: &Server| server.log().contains("use zstd");
+    assert!(!servers.iter().any(uses_zstd), "the upgrade alone must not rule out a downgrade");
+    assert!(servers[1].terminate().success());
+    servers[1].set("cluster.min_format_version", "5");
+    servers[1].start();
+    for server in &*servers {
+        server.wait_for("it uses zstd", |_| uses_zstd(server)).await;
+    }
+    run_cli(&servers[0], "compact");
 }
 
 #[tokio::test]

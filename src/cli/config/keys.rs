@@ -39,6 +39,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("cluster.secret_file", Reload, |s, v| set(&mut s.secret_file, v.path().map(Some))),
     (SECRET, Restart, |s, v| set(&mut s.config.cluster.secrets, v.text().map(|secret| vec![secret.into_bytes()]))),
     ("cluster.idempotency.window", Restart, |s, v| set(&mut s.config.cluster.idempotency_window, v.duration())),
+    ("cluster.min_format_version", Restart, |s, v| set(&mut s.options_mut().min_format_version, v.number().map(Some))),
     ("cluster.ephemeral", Restart, |s, v| set(&mut s.options_mut().fleet.ephemeral, v.boolean())),
     ("cluster.remove_after", Restart, |s, v| set(&mut s.options_mut().fleet.remove_after, v.duration())),
     ("cluster.on_data_loss", Restart, |s, v| {

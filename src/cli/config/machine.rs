@@ -1,10 +1,10 @@
-//! Defaults that a server derives from the memory and cores of its machine or container.
+//! Defaults that a server derives from the memory, cores and open file limit of its machine or container.
 
 use std::path::Path;
 
 use super::value::RawValue;
 use super::{Settings, SettingsError};
-use crate::node::MemoryShares;
+use crate::node::{MemoryShares, ResourceOptions};
 
 /// The budget where the machine's memory is unknown, as on systems other than Linux.
 const FALLBACK_BUDGET: usize = 1 << 30;
@@ -20,7 +20,19 @@ impl Settings {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads = (cores / 2).clamp(1, MAX_DEFAULT_STORAGE_THREADS);
         self.derive("node.storage.threads", &RawValue::Text(threads.to_string()), "the machine's cores")?;
+        let jobs = ResourceOptions::default().background_jobs;
+        self.derive("node.storage.background_jobs", &RawValue::Text(jobs.to_string()), "the machine's cores")?;
+        let files = ResourceOptions::open_files_of_server(self.serve.max_connections);
+        self.derive("node.storage.open_files", &RawValue::Text(files.to_string()), "the open file limit")?;
         Ok(self)
+    }
+
+    /// Returns the data files that a server keeps open however low its limit is, which may differ from this process's.
+    pub(in crate::cli) fn required_open_files(&self) -> u16 {
+        if self.origins.derived.contains("node.storage.open_files") {
+            return ResourceOptions::MIN_DEFAULT_OPEN_FILES;
+        }
+        self.options().resources.open_files
     }
 
     /// Divides `node.memory` among the caches, buffers and limits whose size is not set.

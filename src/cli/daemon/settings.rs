@@ -5,6 +5,8 @@ use crate::cli::support::args::ServerArgs;
 use crate::cli::support::output::{Exit, Failure};
 
 pub(crate) fn load(args: &ServerArgs) -> Result<Settings, Failure> {
+    // The default of `node.storage.open_files` follows the raised limit.
+    super::open_files::raise();
     Settings::load(args.config.as_deref(), std::env::vars_os(), &args.flags())
         .and_then(Settings::sized_for_machine)
         .map_err(settings_failure)

@@ -119,6 +119,11 @@ impl ClusterService {
         self.inner.is_fleet || seeds.len() == 1 || *bootstrap_expect > Some(seeds.len())
     }
 
+    /// Returns whether a new cluster gains from format version 5 before its first join, by compressing its files with zstd.
+    fn wants_format_5(&self) -> bool {
+        self.inner.manager.inner.replica.storage().maintenance().is_some()
+    }
+
     fn current_seeds(&self) -> Vec<String> {
         let mut seeds = self.inner.seeds.lock();
         if self.resolves_seeds() {
@@ -153,7 +158,8 @@ impl ClusterService {
         }
         let terms = BootstrapParams { seeds: self.current_seeds(), ..terms };
         let fleet_time = inner.is_fleet.then(|| inner.env.clock.wall());
-        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, fleet_time);
+        let release = self.wants_format_5().then(Release::current);
+        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, fleet_time, release);
         self.with_state(|slot| *slot = Some(bootstrap));
         loop {
             step = match step {
@@ -278,13 +284,20 @@ impl ClusterService {
             Err(error) if error.reached_self() => self.inner.seeds.lock().reached_self(seed),
             Err(_) => {}
         }
-        match result {
+        let result = match result {
             Ok(answer) => match answer.reply.tell {
                 Some(ReplyBody::Probed(probed)) => self.interpret_probe_reply(&answer.from, probed),
                 _ => ProbeResult::Busy,
             },
             Err(error) => ProbeResult::Silent(error.to_string()),
+        };
+        if matches!(result, ProbeResult::Fresh { .. }) && self.wants_format_5() {
+            match reachability::query_release(&self.inner.peers, seed).await {
+                Ok(release) => self.with_state(|state| state.iter_mut().for_each(|it| it.on_seed_release(release))),
+                Err(error) => return ProbeResult::Silent(error.to_string()),
+            }
         }
+        result
     }
 
     fn interpret_probe_reply(&self, from: &Hello, probed: ProbeReply) -> ProbeResult {

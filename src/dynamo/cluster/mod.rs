@@ -56,7 +56,7 @@ pub use joiners::{Joiner, Joiners};
 pub use layout_manager::{AdoptChainError, LayoutManager, stored_chain};
 pub use layout_snapshot::LayoutSnapshot;
 pub use node_metadata::{DiskState, LayoutHead, NodeMetadata};
-pub(crate) use releases::prepare_layout;
+pub(crate) use releases::{prepare_layout, start_format_5};
 pub use restored::{RestoreStoreError, restore};
 
 pub use crate::protocol::ring::bootstrap::DirectoryContents;

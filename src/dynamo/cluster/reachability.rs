@@ -17,15 +17,22 @@ use crate::protocol::types::StoreId;
 /// Timeout for another member's check, which includes its connection attempt.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns the release of the node at `address`, or `None` if it is too old to report one.
+pub(super) async fn query_release(peers: &Peers, address: &str) -> Result<Option<Release>, ExtensionError> {
+    match peers.send_to_address(address, &QueryRelease {}, CHECK_TIMEOUT).await {
+        Ok(version) => Ok(Release::parse(&version)),
+        Err(ExtensionError::Unsupported) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 /// Has this node and then every live member connect to the joiner. Returns the joiner's release if it reports one, or the
 /// first failure. A member that does not answer, reaches no majority itself or predates this check has no veto.
 pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Result<Option<Release>, String> {
     connect(peers, &joiner.peer_address, joiner.store).await?;
-    let release = match peers.send_to_address(&joiner.peer_address, &QueryRelease {}, CHECK_TIMEOUT).await {
-        Ok(version) => Release::parse(&version),
-        Err(ExtensionError::Unsupported) => None,
-        Err(error) => return Err(format!("member {} cannot query its release ({error})", peers.hello().name)),
-    };
+    let release = query_release(peers, &joiner.peer_address)
+        .await
+        .map_err(|error| format!("member {} cannot query its release ({error})", peers.hello().name))?;
     if let Some(lowest) = layout.lowest_release().filter(|lowest| release < Some(*lowest)) {
         return Err(format!("the cluster needs release {lowest} or later; upgrade the node"));
     }

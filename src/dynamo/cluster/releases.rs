@@ -4,12 +4,18 @@
 //! proposer takes it from what the members have last gossiped, which each node keeps on disk.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tracing::{info, warn};
 
 use super::{Joiners, LayoutManager, LayoutSnapshot};
 use crate::platform::env::Bug;
 use crate::protocol::ring::{Layout, LayoutError, Release, trailer};
 use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The release that each member has last reported.
 #[derive(Debug, Default)]
@@ -48,4 +54,24 @@ pub(crate) fn prepare_layout(
     let lowest = next.members().iter().map(|member| release_of(member.store)).min().flatten();
     let is_recorded = !manager.inner.env.buggify.injects(Bug::JoinersVote);
     trailer::prepare(snapshot.view(), next, lowest.filter(|_| is_recorded))
+}
+
+/// Proposes format version 5 once every member is up and can read it. Returns when the cluster has it.
+pub(crate) async fn start_format_5(manager: LayoutManager) {
+    let inner = &manager.inner;
+    loop {
+        inner.env.clock.sleep(POLL_INTERVAL).await;
+        let Some(snapshot) = manager.snapshot().filter(|snapshot| snapshot.is_member()) else { return };
+        if snapshot.newest().lowest_release().is_some() {
+            info!("the cluster has format version 5");
+            return;
+        }
+        // A member that is down may be in the middle of a downgrade.
+        let is_up = |store| store == inner.me || inner.peers.up().get(store).is_some_and(|peer| peer.up);
+        let release_of = |store| manager.releases().of(snapshot.newest(), store).filter(|_| is_up(store));
+        let Some(next) = trailer::upgrade(snapshot.view(), release_of) else { continue };
+        if let Err(error) = manager.propose(next, PROPOSAL_TIMEOUT).await {
+            warn!(%error, "cannot start format version 5; retrying");
+        }
+    }
 }

@@ -25,6 +25,9 @@ pub struct NodeOptions {
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.
     pub resources: ResourceOptions,
+    /// The format version that an upgraded cluster starts once every member can read it (`cluster.min_format_version`).
+    /// That rules out a downgrade. The only value is 5, which compresses most data with zstd.
+    pub min_format_version: Option<u16>,
     /// Address and databases of the Redis listener.
     #[cfg(feature = "redis")]
     pub redis: crate::node::RedisOptions,
@@ -42,6 +45,9 @@ impl NodeOptions {
         }
         if let Some((setting, problem)) = self.changes.problem().or_else(|| self.fleet.problem()) {
             return Err(ConfigError::new(setting, problem));
+        }
+        if let Some(version) = self.min_format_version.filter(|version| *version != 5) {
+            return Err(ConfigError::new("cluster.min_format_version", format!("must be 5, got {version}")));
         }
         self.resources.check()
     }

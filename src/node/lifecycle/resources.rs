@@ -1,8 +1,34 @@
 //! A node's memory budget and the resource limits of its storage engine.
 
+use std::sync::LazyLock;
+
 use super::config::ConfigError;
 
 const MIB: usize = 1 << 20;
+
+/// The default of `background_jobs`. Each compaction needs temporary disk space, so there are only a few.
+static BACKGROUND_JOBS: LazyLock<u16> =
+    LazyLock::new(|| (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(2, 6) as u16);
+/// The default of `open_files`. An embedded node leaves most descriptors to its application.
+static OPEN_FILES: LazyLock<u16> = LazyLock::new(|| open_files_within(descriptor_limit() / 2, DEFAULT_CONNECTIONS));
+/// The default of `node.limits.connections`.
+const DEFAULT_CONNECTIONS: u64 = 4096;
+/// Descriptors for peers, the admin API and the store's other files.
+const OTHER_DESCRIPTORS: u64 = 512;
+
+/// Returns the process's soft limit on open files.
+fn descriptor_limit() -> u64 {
+    #[cfg(feature = "rocksdb")]
+    return rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    #[cfg(not(feature = "rocksdb"))]
+    0
+}
+
+/// Returns half of a node's `descriptors`, or less if its connections need more than the other half.
+fn open_files_within(descriptors: u64, connections: u64) -> u16 {
+    let spare = descriptors.saturating_sub(connections).saturating_sub(OTHER_DESCRIPTORS);
+    u16::try_from(spare.min(descriptors / 2)).unwrap_or(u16::MAX).max(ResourceOptions::MIN_DEFAULT_OPEN_FILES)
+}
 
 /// Resource limits of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -12,9 +38,10 @@ pub struct ResourceOptions {
     pub(crate) memory: Option<usize>,
     /// Bytes of writes buffered in memory before they go to table files (`node.storage.write_buffers`).
     pub write_buffers: usize,
-    /// Threads that flush and compact table files (`node.storage.background_jobs`).
+    /// Threads that flush and compact table files (`node.storage.background_jobs`). Default: half of the cores, from 2 to 6.
     pub background_jobs: u16,
-    /// Data files kept open (`node.storage.open_files`).
+    /// Data files kept open (`node.storage.open_files`). Default: up to a quarter of the soft limit that the process had
+    /// when it first created options, and at least 512.
     pub open_files: u16,
     /// Bytes of large responses that the client listeners hold in memory (`node.limits.responses`).
     pub responses: usize,
@@ -25,14 +52,22 @@ impl Default for ResourceOptions {
         Self {
             memory: None,
             write_buffers: 64 * MIB,
-            background_jobs: 2,
-            open_files: 512,
+            background_jobs: *BACKGROUND_JOBS,
+            open_files: *OPEN_FILES,
             responses: MemoryShares::MAX_IN_FLIGHT,
         }
     }
 }
 
 impl ResourceOptions {
+    pub(crate) const MIN_DEFAULT_OPEN_FILES: u16 = 512;
+
+    /// Returns the default of `open_files` for a node that has its process to itself.
+    #[cfg(feature = "cli")]
+    pub(crate) fn open_files_of_server(connections: usize) -> u16 {
+        open_files_within(descriptor_limit(), connections as u64)
+    }
+
     /// Returns the limit on the bytes of writes that wait for the disk.
     pub(super) fn queued_writes(&self) -> usize {
         self.memory.map_or(MemoryShares::MAX_IN_FLIGHT, |budget| MemoryShares::of(budget).bodies)
@@ -105,6 +140,14 @@ impl MemoryShares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn open_files_leave_descriptors_for_connections() {
+        for (limit, files) in [(1024, 512), (8192, 3584), (65_536, 32_768), (u64::MAX, 65_535)] {
+            assert_eq!(open_files_within(limit, 4096), files);
+        }
+        assert_eq!(open_files_within(65_536, 60_000), 5024);
+    }
 
     #[test]
     fn shares_fit_the_budget_and_meet_their_minimums() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tracing::error;
 
-use crate::dynamo::cluster::{AutoLayout, NodeContext};
+use crate::dynamo::cluster::{AutoLayout, NodeContext, start_format_5};
 use crate::dynamo::repair::{
     self, AntiEntropy, AntiEntropyOptions, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Scrub,
     ScrubOptions, Snapshots, Transfers,
@@ -62,6 +62,9 @@ impl Workers {
         let shared = Arc::clone(node);
         env.tasks.spawn(async move { shared.feeds.trim_logs(|| shared.options.load().changes.clone()).await });
         repair::spawn_compaction(&context, worker_registry);
+        if node.options.load().min_format_version.is_some() {
+            env.tasks.spawn(start_format_5(layout_manager.clone()));
+        }
         let snapshots = Snapshots::spawn(&context);
         let joiners = node.cluster_service.joiners().clone();
         let auto_layout =

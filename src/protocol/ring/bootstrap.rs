@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layout::MEMBERS_MAX;
-use super::{BucketSettings, Chain, Grid, Layout, Member, planner};
+use super::{BucketSettings, Chain, Grid, Layout, Member, Release, planner};
 use crate::protocol::types::{ClusterId, Wall};
 
 pub use crate::protocol::ring::compat::bootstrap_aliases::*;
@@ -128,24 +128,37 @@ pub struct Bootstrap {
     probe_results: BTreeMap<String, ProbeResult>,
     /// The time at which this round began, if the cluster is a fleet.
     fleet_time: Option<Wall>,
+    /// The lowest release of this node and the empty seeds, if all have reported one.
+    lowest_release: Option<Release>,
 }
 
 impl Bootstrap {
     /// Creates the state machine from the data directory's contents and returns the first step.
     #[must_use]
     pub fn start(me: Member, params: BootstrapParams, directory: DirectoryContents) -> (Self, BootstrapStep) {
-        Self::start_with(me, params, directory, None)
+        Self::start_with(me, params, directory, None, None)
     }
 
     /// Like [`Bootstrap::start`]. With `fleet_time`, the current time, a cluster that this node creates is a fleet.
+    /// With this node's release as `lowest_release`, it has format version 5 unless a seed is too old.
     pub(crate) fn start_with(
         me: Member,
         params: BootstrapParams,
         directory: DirectoryContents,
         fleet_time: Option<Wall>,
+        lowest_release: Option<Release>,
     ) -> (Self, BootstrapStep) {
         let state = State::Fresh;
-        let mut this = Self { me, params, state, chain: None, round: 0, probe_results: BTreeMap::new(), fleet_time };
+        let mut this = Self {
+            me,
+            params,
+            state,
+            chain: None,
+            round: 0,
+            probe_results: BTreeMap::new(),
+            fleet_time,
+            lowest_release,
+        };
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
@@ -191,6 +204,11 @@ impl Bootstrap {
     fn refuse(&mut self, reason: impl Into<String>) -> BootstrapStep {
         self.state = State::Refused;
         BootstrapStep::Refuse { why: reason.into() }
+    }
+
+    /// Records the release of an empty seed. Call before passing on its probe result.
+    pub(crate) fn on_seed_release(&mut self, release: Option<Release>) {
+        self.lowest_release = self.lowest_release.min(release);
     }
 
     /// Starts a new probe round with the seeds spelled as their nodes advertise them.
@@ -286,7 +304,12 @@ impl Bootstrap {
     fn create_cluster(&mut self, members: Vec<Member>) -> BootstrapStep {
         let BootstrapParams { cluster_name, grid, replicas_max, default_bucket, .. } = &self.params;
         let layout = planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members);
-        match layout.and_then(|layout| self.fleet_time.into_iter().try_fold(layout, Layout::into_fleet)) {
+        let layout = layout.and_then(|layout| match self.fleet_time {
+            Some(now) => layout.into_fleet(now),
+            None if self.lowest_release >= Some(Release::TRAILERS) => layout.into_format_5(),
+            None => Ok(layout),
+        });
+        match layout {
             Ok(layout) => {
                 let chain = Chain::bootstrapped(layout);
                 self.begin_flush(chain.clone(), BootstrapStep::Found(chain))
@@ -471,6 +494,20 @@ mod tests {
         assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
         let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
         assert_eq!(chain.newest().members(), [member(1), member(2), member(3)]);
+    }
+
+    #[test]
+    fn first_layout_has_format_5_only_if_every_seed_can_read_it() {
+        let new = Some(Release::TRAILERS);
+        for (second, format) in [(new, 5), (Some(Release(0, 5)), 1), (None, 1)] {
+            let (mut node, _) = Bootstrap::start_with(member(1), terms(ALL), DirectoryContents::Fresh, None, new);
+            node.on_seed_release(second);
+            assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
+            node.on_seed_release(new);
+            let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
+            assert_eq!(chain.newest().encode()[0], format);
+            assert_eq!(chain.voters().len(), 3);
+        }
     }
 
     #[test]

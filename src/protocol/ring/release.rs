@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A major and minor version.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Release(pub(crate) u16, pub(crate) u16);
 
 impl Release {

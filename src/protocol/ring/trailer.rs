@@ -1,7 +1,7 @@
 //! The lowest release that all members run, and the members that do not vote yet.
 //!
-//! Both follow the [`LayoutSpec`] in format version 5. A cluster starts it when it admits a node and every member can read
-//! it. All later layouts inherit it.
+//! Both follow the [`LayoutSpec`] in format version 5. Provided that every member can read it, a cluster starts it when it
+//! is bootstrapped on disks, when it admits a node, or at an operator's request. All later layouts inherit it.
 //!
 //! Without a trailer, a joiner votes from its second layout on. An abort must then remove joiners that are unreachable,
 //! or they could cost the voters their majority. With one, a joiner votes only once its partitions are complete. An abort
@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::fleet::FleetState;
-use super::{ChainView, Layout, LayoutError, LayoutSpec, Member, Release};
+use super::{ChainView, Layout, LayoutError, LayoutSpec, Member, Release, change};
 use crate::protocol::types::StoreId;
 
 /// The part of a layout that is not in its [`LayoutSpec`].
@@ -50,6 +50,12 @@ impl Layout {
         Self::with_trailer(spec, trailer)
     }
 
+    /// Converts a layout without a trailer to format version 5. Every member votes.
+    pub(super) fn into_format_5(self) -> Result<Self, LayoutError> {
+        let trailer = Trailer { lowest_release: Release::TRAILERS, non_voters: BTreeSet::new(), fleet: None };
+        Self::with_trailer(self.spec().clone(), Some(trailer))
+    }
+
     /// Returns this layout with a vote for the members that own partitions in `complete`.
     pub(super) fn promote_owners_of(&self, complete: &Self) -> Result<Self, LayoutError> {
         let mut trailer = self.trailer().cloned();
@@ -79,6 +85,16 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     let trailer = Trailer { lowest_release, non_voters, fleet: next.fleet() };
     let next = Layout::with_trailer(next.spec().clone(), Some(trailer))?;
     if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
+}
+
+/// Returns a successor that only starts format version 5, if every member can read it and no change is in progress.
+pub(crate) fn upgrade(view: ChainView<'_>, release_of: impl Fn(StoreId) -> Option<Release>) -> Option<Layout> {
+    let newest = view.chain.newest();
+    let is_readable = newest.members().iter().all(|member| release_of(member.store) >= Some(Release::TRAILERS));
+    if !is_readable || !view.is_complete() || newest.trailer().is_some() {
+        return None;
+    }
+    change::repeat_newest(view.chain).ok()?.into_format_5().ok()
 }
 
 #[cfg(test)]

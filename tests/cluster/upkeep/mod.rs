@@ -9,6 +9,7 @@ mod merged_records;
 mod repair_cost;
 mod space;
 mod stalls;
+mod table_files;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

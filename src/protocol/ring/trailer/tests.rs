@@ -73,3 +73,18 @@ fn abort_keeps_the_joiners_of_a_new_region_without_a_vote() {
     let restored = restored(aborted, 3, b"seed", &Default::default()).unwrap();
     assert_eq!(restored.chain.voters().len(), 3);
 }
+
+#[test]
+fn upgrade_waits_for_every_member_and_for_a_running_change() {
+    let upgraded = |chain: &Chain, third: Option<Release>| {
+        let view = ChainView { chain, trackers: &Trackers::default(), me: store(1) };
+        upgrade(view, |member| if member == store(3) { third } else { Some(Release::TRAILERS) })
+    };
+    let chain = founded(&[1, 2, 3]);
+    assert_eq!(upgraded(&chain, None), None);
+    assert_eq!(upgraded(&chain, Some(Release::CONFIRMATIONS)), None);
+    assert_eq!(upgraded(&admitting(&[4], None, Release::CONFIRMATIONS), Some(Release::TRAILERS)), None);
+    let next = upgraded(&chain, Some(Release::TRAILERS)).unwrap();
+    assert_eq!(next.encode()[0], 5);
+    assert_eq!(classify_successor(&chain, true, &next), Ok(SuccessorKind::Same));
+}
