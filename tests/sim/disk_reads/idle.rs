@@ -18,8 +18,6 @@ use crate::sweep::quick_or_full;
 use crate::world::{World, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// The workers that may read keys on an idle node.
-const PAUSED_WORKERS: &[&str] = &["scrub", "expiry", "collection", "leftovers"];
 
 /// Lets earlier work end, and returns the reads of an idle period in which every worker runs and the nodes are monitored.
 async fn idle_reads(world: &World, meter: &Mutex<Meter>, period: Duration) -> Reads {
@@ -27,7 +25,7 @@ async fn idle_reads(world: &World, meter: &Mutex<Meter>, period: Duration) -> Re
     let run_workers = || {
         for node in &nodes {
             for worker in node.workers_view().workers {
-                let is_paused = PAUSED_WORKERS.contains(&&*worker.name);
+                let is_paused = worker.name == "scrub";
                 node.steer(&worker.name, if is_paused { WorkerCommand::Pause } else { WorkerCommand::Run }).unwrap();
             }
         }
@@ -64,7 +62,7 @@ async fn pages(world: &World) -> usize {
 #[test]
 fn idle_cluster_reads_no_keys_of_any_kind_of_bucket() {
     sim(1, |time| async move {
-        let (world, meter) = start_metered(time, Setup::new(1, 3)).await;
+        let (world, meter) = start_metered(time, Setup { linger: Some(24 * 60 * MINUTE), ..Setup::new(1, 3) }).await;
         create_large_lists(&world, &["lasting", "expiring", "deleted"]).await;
         for command in ["MSET a 1 b 2 c 3", "EXPIRE expiring 86400", "DEL deleted"] {
             redis(&world, command).await;
