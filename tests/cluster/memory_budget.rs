@@ -134,7 +134,7 @@ async fn fill_and_recover(value_bytes: usize, min_keys: usize) -> f64 {
 async fn small_values_stay_within_the_budget() {
     let _cpu = cpu::shared().await;
     if !ran_in_child_process() {
-        let growth = fill_and_recover(100, 15_000).await;
+        let growth = fill_and_recover(100, 13_000).await;
         assert!(growth < 1.25, "the store underestimates the memory of its entries: {growth}");
     }
 }

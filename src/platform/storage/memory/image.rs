@@ -11,6 +11,9 @@ use crate::platform::storage::{Change, sum};
 /// for both key and value a reference count and the allocator's header and padding.
 const ENTRY_OVERHEAD: u64 = 200;
 
+/// Bytes by which the key of a due row exceeds that of its object. Such a row is an empty entry beside the Merkle leaves.
+const DUE_ROW_BYTES: u64 = 11;
+
 /// An image of a simulated disk, used to roll it back or clone it.
 #[derive(Clone, Debug)]
 pub struct DiskImage(Image);
@@ -38,6 +41,8 @@ pub(super) struct Image {
     keyspaces: [Entries; Keyspace::ALL.len()],
     damaged: BTreeSet<(Keyspace, Bytes)>,
     bytes: u64,
+    /// Memory for one due row per object, less that of the existing rows.
+    spare_for_due_rows: i64,
     /// See [`Image::compact`].
     is_compact: bool,
 }
@@ -49,9 +54,12 @@ impl Image {
         Self { is_compact: true, ..Self::default() }
     }
 
-    /// Estimates the memory that the entries take.
+    /// Estimates the memory that the entries take. Every object is charged for the row that its deletion adds, so that
+    /// deleting a small value frees space too.
     pub(super) fn memory(&self) -> u64 {
-        self.bytes + ENTRY_OVERHEAD * self.keyspaces.iter().map(|entries| entries.len() as u64).sum::<u64>()
+        self.bytes
+            + ENTRY_OVERHEAD * self.keyspaces.iter().map(|entries| entries.len() as u64).sum::<u64>()
+            + u64::try_from(self.spare_for_due_rows).unwrap_or(0)
     }
 
     pub(super) const fn entries(&self, keyspace: Keyspace) -> &Entries {
@@ -136,6 +144,7 @@ impl Image {
 
     fn store(&mut self, keyspace: Keyspace, key: &Bytes, value: Option<Bytes>) {
         let added = value.as_ref().map_or(0, |value| size(key, value));
+        self.spare_for_due_rows += value.as_ref().map_or(0, |value| due_row_credit(keyspace, key, value));
         let replaced = match value {
             Some(value) => {
                 let key = self.retain(key);
@@ -143,7 +152,17 @@ impl Image {
             }
             None => self.keyspaces[keyspace as usize].remove(key),
         };
+        self.spare_for_due_rows -= replaced.as_ref().map_or(0, |value| due_row_credit(keyspace, key, value));
         self.bytes = (self.bytes + added).saturating_sub(replaced.map_or(0, |value| size(key, &value)));
+    }
+}
+
+fn due_row_credit(keyspace: Keyspace, key: &Bytes, value: &Bytes) -> i64 {
+    let entry = ENTRY_OVERHEAD + key.len() as u64;
+    match keyspace {
+        Keyspace::Index => (entry + DUE_ROW_BYTES).cast_signed(),
+        Keyspace::Merkle if value.is_empty() => -entry.cast_signed(),
+        _ => 0,
     }
 }
 
