@@ -2,7 +2,8 @@
 //! after a bucket's N changes.
 //!
 //! Deleting is not urgent, because old generations are never read and writes to them are rejected. A move suspends its
-//! partition's anti-entropy, so it comes first. Both work in steps of a few thousand keys, with rests (see `pacer`).
+//! partition's anti-entropy, so it has a task of its own, which a pause does not stop. Both work in steps of a few
+//! thousand keys, with rests (see `pacer`).
 //!
 //! It starts once this node has acknowledged the layout, so no write under an older one is in flight. Reads do not
 //! delay that, but check the newest layout before read repair. Progress is stored as one entry per finished bucket, so
@@ -29,7 +30,7 @@ use crate::protocol::types::Bucket;
 
 const PREFIX: &[u8] = b"purged/";
 const END: &[u8] = b"purged0";
-/// Delay between polls of a running snapshot, and initial backoff after a failed round.
+/// Delay between polls of a running snapshot or move, and initial backoff after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -63,6 +64,7 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) -> Result<
     }
     let description = "Deletes the data of purged buckets, and updates Merkle trees after a bucket's n changes.";
     let worker = registry.register("purging", description, None);
+    context.env.tasks.spawn(finish_moves(context.clone(), worker.clone()));
     let purger = Purger { env, replica, layout_manager, metrics, worker, done, completed_layout: 0 };
     context.env.tasks.spawn(purger.run());
     Ok(())
@@ -84,12 +86,11 @@ impl Purger {
             }
             again = RETRY_DELAY;
             tokio::select! {
-                            biased;
-                            changed = changes.changed() => if changed.is_err() { return },
-                            () = self.replica.wait_for_moving_bucket() => {}
-            // A manual run forces a recheck.
-                            () = signal.triggered() => self.completed_layout = 0,
-                        }
+                biased;
+                changed = changes.changed() => if changed.is_err() { return },
+                // A manual run forces a recheck.
+                () = signal.triggered() => self.completed_layout = 0,
+            }
         }
     }
 
@@ -125,7 +126,6 @@ impl Purger {
     }
 
     async fn round(&mut self) -> Result<(), ReplicaError> {
-        self.finish_moves().await?;
         let Some(snapshot) = self.layout_manager.snapshot() else { return Ok(()) };
         let layout = snapshot.newest();
         if snapshot.view().own().ack < layout.version() || self.completed_layout == layout.version() {
@@ -142,7 +142,6 @@ impl Purger {
                 self.begin_moves(layout, bucket, *class).await?;
             }
         }
-        self.finish_moves().await?;
         for (done, (bucket, wanted)) in (0..).zip(due) {
             self.worker.progress(done, total);
             let mut dropped = self.purge_bucket(layout, &bucket, wanted.0).await?;
@@ -151,7 +150,9 @@ impl Purger {
                 dropped += self.purge_bucket(layout, &bucket.hidden(), wanted.0).await?;
             }
             self.begin_moves(layout, &bucket, wanted.1).await?;
-            self.finish_moves().await?;
+            while self.replica.next_moving_bucket().is_some() {
+                self.env.clock.sleep(RETRY_DELAY).await;
+            }
             let key = Bytes::from([PREFIX, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
             self.replica.persist_meta(vec![(key, value.into())]).await?;
@@ -188,7 +189,6 @@ impl Purger {
                 self.metrics.replica.purged.inc_by(some);
                 if some > 0 {
                     self.worker.rest_or_pause(Priority::Low, self.env.clock.now().since(began)).await;
-                    self.finish_moves().await?;
                 }
             }
         }
@@ -207,17 +207,26 @@ impl Purger {
         }
         Ok(())
     }
+}
 
-    /// Moves each bucket that is marked as moving to its Merkle tree in the newest layout.
-    async fn finish_moves(&self) -> Result<(), ReplicaError> {
-        let rest = |worked| self.worker.rest_or_pause(Priority::High, worked);
-        while let Some((partition, bucket)) = self.replica.next_moving_bucket()
-            && let Some(layout) = self.layout_manager.newest()
-        {
-            self.worker.wait_if_paused().await;
-            let class = layout.class_of(layout.settings(&bucket));
-            self.replica.retry_if_overloaded(|| self.replica.reclassify_paced(partition, &bucket, class, rest)).await?;
+/// Moves each bucket that is marked as moving to its Merkle tree in the newest layout.
+async fn finish_moves(context: NodeContext, worker: Worker) {
+    let NodeContext { env, replica, layout_manager, .. } = context;
+    let rest = |worked| worker.rest(Priority::High, worked);
+    let mut delay = RETRY_DELAY;
+    loop {
+        let Some(((partition, bucket), layout)) = replica.next_moving_bucket().zip(layout_manager.newest()) else {
+            replica.wait_for_moving_bucket().await;
+            continue;
+        };
+        let class = layout.class_of(layout.settings(&bucket));
+        match replica.retry_if_overloaded(|| replica.reclassify_paced(partition, &bucket, class, rest)).await {
+            Ok(()) => delay = RETRY_DELAY,
+            Err(error) => {
+                worker.record_error(format!("cannot reindex bucket {bucket} in partition {partition}: {error}"));
+                env.clock.sleep(delay).await;
+                delay = (2 * delay).min(MAX_RETRY_DELAY);
+            }
         }
-        Ok(())
     }
 }

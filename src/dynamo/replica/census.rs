@@ -135,6 +135,16 @@ impl Census {
         self.tallies.get(partition.0 as usize).map(Mutex::lock)
     }
 
+    /// Stores whether a restart must recompute the partition's leaves, as it must while they are half moved.
+    pub(super) fn store_doubt(&self, partition: PartitionId, is_half_moved: bool, batch: &mut Batch) {
+        let row = Table::DoubtedLeaves.row_of(partition);
+        if is_half_moved || self.doubts_leaves(partition) {
+            batch.put(Keyspace::Merkle, row, Bytes::new());
+        } else {
+            batch.delete(Keyspace::Merkle, row);
+        }
+    }
+
     pub(super) fn doubts_leaves(&self, partition: PartitionId) -> bool {
         self.tally(partition).is_some_and(|tally| tally.doubts_leaves)
     }

@@ -1,9 +1,11 @@
 //! Tracks the placement class under which each bucket is indexed in each partition's Merkle trees.
 //!
 //! A placement class identifies the replica positions that store a bucket, and anti-entropy compares one tree per
-//! class. Changing a bucket's N changes its class, so its objects must move between trees. The move is atomic per
-//! partition, so the recorded class always matches the stored leaves. The first write under the new class moves a few
-//! keys itself. More are left to a background worker, and the partition is not compared until it has summed them.
+//! class. Changing a bucket's N changes its class, so its objects must move between trees. The first write under the
+//! new class moves a few keys itself. More are left to a background task, and the partition is not compared meanwhile.
+//!
+//! That task sums the bucket's leaves, records the new class, and moves the sums in steps, which commute with later writes.
+//! A restart between those steps recomputes the partition's leaves.
 //!
 //! Class 0, the cluster default, is not recorded, so there is at most one entry per configured bucket and partition.
 
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::derived::Changes;
-use super::leaves::{Element, LeafSums, no_rest};
+use super::leaves::{Element, LEAVES_PER_JOB, LeafSums, no_rest};
 use super::place::{bucket_of, leaf_key};
 use super::scan::{Chunk, Span};
 use super::shard::Shard;
@@ -29,7 +31,7 @@ use crate::protocol::types::{Bucket, PartitionId};
 const PREFIX: &[u8] = b"merkle/class/";
 const END: &[u8] = b"merkle/class0";
 /// Number of keys from which a move is left to the background worker.
-const MAX_KEYS_MOVED_AT_ONCE: usize = 64;
+const MAX_KEYS_MOVED_AT_ONCE: usize = LEAVES_PER_JOB / 8;
 
 /// Returns the partition and bucket prefix of a storage key.
 pub(super) fn bucket_prefix_of(stored: &Bytes) -> Bytes {
@@ -55,18 +57,37 @@ pub(super) fn load_classes(storage: &dyn Storage) -> Result<BTreeMap<Bytes, u16>
     Ok(recorded)
 }
 
+/// The sums that a bucket has left in the Merkle tree of its former class.
+struct Move {
+    partition: PartitionId,
+    from: u16,
+    to: u16,
+    sums: LeafSums,
+}
+
+impl Move {
+    /// Moves up to [`LEAVES_PER_JOB`] of the sums.
+    fn step(&mut self, batch: &mut Batch) {
+        for Element { hour, leaf, value } in std::iter::from_fn(|| self.sums.pop()).take(LEAVES_PER_JOB) {
+            batch.add(Keyspace::Merkle, leaf_key(self.partition, self.from, hour, leaf), value.wrapping_neg());
+            batch.add(Keyspace::Merkle, leaf_key(self.partition, self.to, hour, leaf), value);
+        }
+    }
+}
+
 /// The placement class of each bucket prefix.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Classes {
     recorded: Mutex<BTreeMap<Bytes, u16>>,
     /// The bucket prefixes that wait for the background worker.
     moving: Mutex<BTreeSet<Bytes>>,
     move_needed: Arc<Notify>,
+    unfinished: Mutex<Vec<Move>>,
 }
 
 impl Classes {
     pub(super) fn new(recorded: BTreeMap<Bytes, u16>, move_needed: Arc<Notify>) -> Self {
-        Self { recorded: Mutex::new(recorded), moving: Mutex::default(), move_needed }
+        Self { recorded: Mutex::new(recorded), move_needed, ..Self::default() }
     }
 
     /// Returns the placement class of a bucket prefix.
@@ -88,15 +109,10 @@ impl Classes {
         self.moving.lock().range(Bytes::copy_from_slice(&front)..).next().is_some_and(|key| key.starts_with(&front))
     }
 
-    /// Adds to `batch` the changes that move a bucket, whose leaves are `sums`, to the Merkle tree of `class`.
-    fn switch(&self, bucket: &Span, sums: &LeafSums, class: u16, batch: &mut Batch) {
+    /// Records a bucket's new class in `batch`, and returns the move of its leaves, which are `sums`.
+    fn switch(&self, bucket: &Span, sums: LeafSums, class: u16, batch: &mut Batch) -> Move {
         let front = &bucket.after;
-        let before = self.of(front);
-        for (_, Element { hour, leaf, value }) in sums.iter() {
-            let at = |class| leaf_key(bucket.partition, class, hour, leaf);
-            batch.add(Keyspace::Merkle, at(before), value.wrapping_neg());
-            batch.add(Keyspace::Merkle, at(class), value);
-        }
+        let from = self.of(front);
         let key = [PREFIX, front].concat();
         if class == 0 {
             batch.delete(Keyspace::Meta, key);
@@ -105,6 +121,7 @@ impl Classes {
             batch.put(Keyspace::Meta, key, class.to_be_bytes().to_vec());
             self.recorded.lock().insert(Bytes::copy_from_slice(front), class);
         }
+        Move { partition: bucket.partition, from, to: class, sums }
     }
 }
 
@@ -121,6 +138,23 @@ impl Shard {
         Grid::new(self.partitions).unwrap_or_default()
     }
 
+    /// Commits the next step of an unfinished move in the partition. Returns false if there is none.
+    pub(super) fn continue_move(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
+        let next = self.classes.unfinished.lock().extract_if(.., |next| next.partition == partition).next();
+        next.map_or(Ok(false), |next| self.commit_move_step(next, Batch::new()).map(|()| true))
+    }
+
+    fn commit_move_step(&self, mut next: Move, mut batch: Batch) -> Result<(), ReplicaError> {
+        let partition = next.partition;
+        next.step(&mut batch);
+        let mut unfinished = self.classes.unfinished.lock();
+        if !next.sums.is_empty() {
+            unfinished.push(next);
+        }
+        self.census.store_doubt(partition, unfinished.iter().any(|other| other.partition == partition), &mut batch);
+        Changes::new(self, batch).commit(Durability::Os)
+    }
+
     /// Moves a bucket prefix to the Merkle tree of `class` in `batch`, or leaves that to the background worker.
     pub(super) fn begin_move(&self, partition: PartitionId, front: Bytes, class: u16, batch: &mut Batch) {
         if self.classes.of(&front) == class || self.classes.moving.lock().contains(&front) {
@@ -128,7 +162,7 @@ impl Shard {
         }
         let bucket = Span::of_prefix(partition, front);
         match LeafSums::read(&*self.storage, &self.health, self.grid(), &bucket, MAX_KEYS_MOVED_AT_ONCE) {
-            Ok(Chunk { items, next: None }) => self.classes.switch(&bucket, &items, class, batch),
+            Ok(Chunk { items, next: None }) => self.classes.switch(&bucket, items, class, batch).step(batch),
             _ => {
                 self.classes.moving.lock().insert(bucket.after);
                 self.classes.move_needed.notify_one();
@@ -165,18 +199,20 @@ impl Replica {
         class: u16,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
-        if self.begin_reclassification(partition, bucket, class).await? {
-            return Ok(());
-        }
         let span = Span::of_prefix(partition, bucket_prefix(partition, bucket));
-        let scan = self.sum_leaves(span.clone(), rest, move |shard, sums| {
-            let mut changes = Changes::new(shard, Batch::new());
-            shard.classes.switch(&span, sums, class, &mut changes.batch);
-            changes.commit(Durability::Os)?;
-            shard.classes.moving.lock().remove(&span.after);
-            Ok(())
-        });
-        scan.await
+        while !self.begin_reclassification(partition, bucket, class).await? {
+            let scan = self.sum_leaves(&span, &rest).await?;
+            let span = span.clone();
+            let switch = move |shard: &Shard| {
+                let Some(sums) = scan.lock().take_sums() else { return Ok(()) };
+                let mut batch = Batch::new();
+                shard.commit_move_step(shard.classes.switch(&span, sums, class, &mut batch), batch)
+            };
+            self.run(partition, switch).await??;
+        }
+        while self.run(partition, move |shard| shard.continue_move(partition)).await?? {}
+        self.key_facts(partition).classes.moving.lock().remove(&span.after);
+        Ok(())
     }
 
     /// Moves a bucket that has few keys in the partition, and returns true. Otherwise only suspends the partition's
@@ -192,11 +228,7 @@ impl Replica {
             let mut changes = Changes::new(shard, Batch::new());
             shard.begin_move(partition, front.clone(), class, &mut changes.batch);
             changes.commit(Durability::Os)?;
-            let is_done = shard.classes.of(&front) == class;
-            if is_done {
-                shard.classes.moving.lock().remove(&front);
-            }
-            Ok(is_done)
+            Ok(shard.classes.of(&front) == class)
         })
         .await?
     }

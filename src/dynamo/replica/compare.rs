@@ -12,7 +12,8 @@ use tracing::warn;
 
 use super::class::{Classes, bucket_prefix_of};
 use super::index::index_digest;
-use super::place::{leaf_key, leaf_of_key, range_of};
+use super::leaves::decode_sum;
+use super::place::{leaf_key, leaf_of_key, parse_leaf_key, range_of};
 use super::recent::RecentWrites;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
@@ -238,10 +239,8 @@ fn read_tree(storage: &dyn Storage, partition: PartitionId, params: &ComparePara
         let to = leaf_key(partition, *class, NO_EXPIRY_HOUR, u8::MAX);
         for leaf in storage.scan(Keyspace::Merkle, Included(&from[..]), Included(&to[..])) {
             let (key, sum) = leaf.map_err(ReplicaError::from)?;
-            let (Some(hour), Some(leaf)) = (key.get(6..10), key.get(10)) else { continue };
-            let hour = hour.try_into().map_or(NO_EXPIRY_HOUR, u32::from_be_bytes);
-            let sum = sum.as_ref().try_into().map_or(0, u128::from_le_bytes);
-            tree.add(params, *class, hour, *leaf, sum);
+            let Some((_, hour, leaf)) = parse_leaf_key(&key) else { continue };
+            tree.add(params, *class, hour, leaf, decode_sum(&sum));
         }
     }
     Ok(tree)

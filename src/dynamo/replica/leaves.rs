@@ -1,10 +1,11 @@
 //! Recomputes Merkle leaves from the key index, in steps, while writes continue.
 //!
 //! A scan sums the keys that it has passed, and the storage thread adds each later change of those keys. When the scan
-//! ends, its sums are therefore what the leaves should be, and one job acts on them. Nothing is stored before that, so a
-//! restart only repeats the scan.
+//! ends, its sums are therefore what the leaves should be, and stay so while short jobs act on them. Nothing is stored
+//! before that, so a restart only repeats the scan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,18 +16,21 @@ use super::class::bucket_prefix_of;
 use super::derived::Changes;
 use super::health::Health;
 use super::index::index_digest;
-use super::place::{leaf_key, leaf_of_key};
+use super::place::{leaf_key, leaf_of_key, parse_leaf_key};
 use super::scan::{Chunk, Limit, Span};
 use super::scrub::{IndexChunk, Leaves};
 use super::shard::Shard;
-use super::{OVERLOAD_BACKOFF, Replica, ReplicaError};
+use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{digest_of_record, horizon_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
 use crate::protocol::ring::Grid;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Digest, PartitionId};
 
 const KEYS_PER_STEP: usize = 2048;
+/// Maximum leaves that one job changes. A partition has 256 for each hour in which keys expire.
+pub(super) const LEAVES_PER_JOB: usize = 512;
 
 /// An object's part of a Merkle leaf.
 #[derive(Clone, Copy, Debug)]
@@ -63,8 +67,8 @@ impl Element {
 /// The leaves of some keys, independent of their placement classes.
 #[derive(Default)]
 pub(super) struct LeafSums {
-    /// Sums by bucket prefix, then by expiry hour and leaf.
-    buckets: BTreeMap<Bytes, BTreeMap<(u32, u8), u128>>,
+    /// Sums by expiry hour, leaf and bucket prefix.
+    sums: BTreeMap<(u32, u8, Bytes), u128>,
     /// Leaf numbers that cover an object with an unknown digest.
     unknown: BTreeSet<u8>,
 }
@@ -103,16 +107,33 @@ impl LeafSums {
 
     /// Adds an element of the bucket that `stored` starts with.
     pub(super) fn add(&mut self, stored: &Bytes, element: Element) {
-        let leaves = self.buckets.entry(bucket_prefix_of(stored)).or_default();
-        let sum = leaves.entry((element.hour, element.leaf)).or_default();
+        let sum = self.sums.entry((element.hour, element.leaf, bucket_prefix_of(stored))).or_default();
         *sum = sum.wrapping_add(element.value);
     }
 
     /// Iterates over the sums, each with its bucket prefix.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, Element)> {
-        self.buckets.iter().flat_map(|(prefix, leaves)| {
-            leaves.iter().map(move |(&(hour, leaf), &value)| (prefix, Element { hour, leaf, value }))
-        })
+        self.sums.iter().map(|(&(hour, leaf, ref prefix), &value)| (prefix, Element { hour, leaf, value }))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.sums.is_empty()
+    }
+
+    /// Removes and returns any one sum.
+    pub(super) fn pop(&mut self) -> Option<Element> {
+        self.sums.pop_first().map(|((hour, leaf, _), value)| Element { hour, leaf, value })
+    }
+
+    /// Returns what the leaf with this key should be, unless that is unknown.
+    fn expected(&self, key: &[u8], class_of: impl Fn(&Bytes) -> u16) -> Option<u128> {
+        let (class, hour, leaf) = parse_leaf_key(key).filter(|(.., leaf)| !self.unknown.contains(leaf))?;
+        let buckets = self.sums.range((hour, leaf, Bytes::new())..).take_while(|(at, _)| (at.0, at.1) == (hour, leaf));
+        Some(
+            buckets
+                .filter(|((.., prefix), _)| class_of(prefix) == class)
+                .fold(0, |sum, (_, part)| part.wrapping_add(sum)),
+        )
     }
 
     /// Returns the sums by leaf key, given the placement class of each bucket prefix.
@@ -139,6 +160,11 @@ impl LeafScan {
         Self { passed: span.through(Some(&span.after)), sums: LeafSums::default(), is_spoilt: false }
     }
 
+    /// Takes the sums of a finished scan, unless they are no longer current.
+    pub(super) fn take_sums(&mut self) -> Option<LeafSums> {
+        (!self.is_spoilt).then(|| std::mem::take(&mut self.sums))
+    }
+
     pub(super) fn follow_write(&mut self, stored: &Bytes, change: Element) {
         if self.passed.contains(stored) {
             self.sums.add(stored, change);
@@ -146,62 +172,119 @@ impl LeafScan {
     }
 }
 
-/// The reason for which a leaf may be wrong.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Suspicion {
-    /// Damage that the node has already handled.
-    KnownDamage,
-    /// None is known, so a wrong leaf means that the disk has lost writes.
-    Unexplained,
+/// The leaves to check.
+#[derive(Clone, Copy)]
+pub(super) enum Suspects<'a> {
+    /// All of a partition whose leaves are in doubt. The check ends that doubt.
+    All,
+    /// Those of damage that the node has already handled.
+    Damaged(&'a BTreeSet<Bytes>),
+    /// Those that should be right, so that a wrong one means that the disk has lost writes.
+    Unexplained(&'a BTreeSet<Bytes>),
 }
 
 impl Replica {
-    /// Sums the leaves of a span, and runs `finish` on the storage thread while the sums are current. Calls `rest` with
-    /// the time of each step but the last.
-    pub(super) async fn sum_leaves<T: Send + 'static, R: Future<Output = ()>>(
+    /// Sums the leaves of a span. The returned scan follows the writes until it is dropped. Calls `rest` with the time of
+    /// each step but the last.
+    pub(super) async fn sum_leaves<R: Future<Output = ()>>(
         &self,
-        span: Span,
+        span: &Span,
         rest: impl Fn(Duration) -> R,
-        finish: impl Fn(&Shard, &LeafSums) -> Result<T, ReplicaError> + Send + Sync + 'static,
-    ) -> Result<T, ReplicaError> {
-        use std::ops::ControlFlow::{Break, Continue};
-        let scan = LeafScan::new(&span);
+    ) -> Result<Arc<Mutex<LeafScan>>, ReplicaError> {
+        let scan = LeafScan::new(span);
         let scan = self.run(span.partition, move |shard| shard.leaf_scans.add(scan)).await?;
-        let finish = Arc::new(finish);
         let grid = self.inner.grid;
         let mut after = Bytes::new();
         loop {
             let began = self.inner.clock.now();
-            let health = Arc::clone(&self.inner.health);
-            let read =
-                move |storage: &dyn Storage, span: &Span| LeafSums::read(storage, &health, grid, span, KEYS_PER_STEP);
-            let scan = Arc::clone(&scan);
-            let finish = Arc::clone(&finish);
-            let whole = span.clone();
-            let step = self.scan_step(span.after(&after), read, move |shard, chunk| {
-                let Chunk { items, next } = chunk?;
-                let mut scan = scan.lock();
-                if scan.is_spoilt {
-                    *scan = LeafScan::new(&whole);
-                    return Ok(Continue(Bytes::new()));
-                }
-                items.iter().for_each(|(prefix, sum)| scan.sums.add(prefix, sum));
-                scan.sums.unknown.extend(items.unknown);
-                scan.passed = whole.through(next.as_ref());
-                let Some(next) = next else {
-                    let sums = std::mem::take(&mut scan.sums);
-                    drop(scan);
-                    return finish(shard, &sums).map(Break);
+            let step = || {
+                let health = Arc::clone(&self.inner.health);
+                let read = move |storage: &dyn Storage, span: &Span| {
+                    LeafSums::read(storage, &health, grid, span, KEYS_PER_STEP)
                 };
-                Ok(Continue(next))
-            });
-            match step.await {
-                Ok(Break(result)) => return Ok(result),
-                Ok(Continue(next)) => after = next,
-                Err(ReplicaError::Overloaded) => self.inner.clock.sleep(OVERLOAD_BACKOFF).await,
-                Err(error) => return Err(error),
-            }
+                let scan = Arc::clone(&scan);
+                let whole = span.clone();
+                self.scan_step(span.after(&after), read, move |_, chunk| {
+                    let Chunk { items, next } = chunk?;
+                    let mut scan = scan.lock();
+                    items.iter().for_each(|(prefix, sum)| scan.sums.add(prefix, sum));
+                    scan.sums.unknown.extend(items.unknown);
+                    scan.passed = whole.through(next.as_ref());
+                    Ok(next.filter(|_| !scan.is_spoilt))
+                })
+            };
+            let Some(next) = self.retry_if_overloaded(step).await? else { return Ok(scan) };
+            after = next;
             rest(self.inner.clock.now().since(began)).await;
+        }
+    }
+
+    /// Makes leaves equal to the sums of their keys, and returns how many were wrong.
+    pub(super) async fn correct_leaves<R: Future<Output = ()>>(
+        &self,
+        partition: PartitionId,
+        suspects: Suspects<'_>,
+        rest: impl Fn(Duration) -> R,
+    ) -> Result<u64, ReplicaError> {
+        let is_unexplained = matches!(suspects, Suspects::Unexplained(_));
+        let mut wrong = 0;
+        'scan: loop {
+            let scan = self.sum_leaves(&Span::of(partition), &rest).await?;
+            let mut leaves = match suspects {
+                Suspects::All => self.all_leaves(partition, &scan).await?,
+                Suspects::Damaged(leaves) | Suspects::Unexplained(leaves) => leaves.iter().cloned().collect(),
+            };
+            loop {
+                let left = leaves.len().saturating_sub(LEAVES_PER_JOB);
+                let ends_doubt = left == 0 && matches!(suspects, Suspects::All);
+                let job = || {
+                    let scan = Arc::clone(&scan);
+                    let some = leaves[left..].to_vec();
+                    self.run(partition, move |shard| {
+                        let scan = scan.lock();
+                        // The stored leaves lack what an unfinished move has yet to add.
+                        if scan.is_spoilt || shard.continue_move(partition)? {
+                            return Ok(None);
+                        }
+                        let wrong = shard.correct_leaves(partition, &scan.sums, some, is_unexplained)?;
+                        if ends_doubt {
+                            shard.end_doubt(partition)?;
+                        }
+                        Ok::<_, ReplicaError>(Some(wrong))
+                    })
+                };
+                match self.retry_if_overloaded(job).await?? {
+                    Some(some) if left == 0 => return Ok(wrong + some),
+                    Some(some) => {
+                        wrong += some;
+                        leaves.truncate(left);
+                    }
+                    None if scan.lock().is_spoilt => continue 'scan,
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Returns the keys of the leaves that a partition has or should have.
+    async fn all_leaves(&self, partition: PartitionId, scan: &Mutex<LeafScan>) -> Result<Vec<Bytes>, ReplicaError> {
+        let mut leaves: BTreeSet<Bytes> = self.leaves(partition).await?.into_keys().collect();
+        let classes = &self.key_facts(partition).classes;
+        let mut after = Bound::Unbounded;
+        loop {
+            // Every write in the partition needs the scan's lock.
+            let some: Vec<_> = scan
+                .lock()
+                .sums
+                .sums
+                .range((after, Bound::Unbounded))
+                .take(LEAVES_PER_JOB)
+                .map(|(at, _)| at.clone())
+                .collect();
+            leaves
+                .extend(some.iter().map(|(hour, leaf, prefix)| leaf_key(partition, classes.of(prefix), *hour, *leaf)));
+            let Some(last) = some.last() else { return Ok(leaves.into_iter().collect()) };
+            after = Bound::Excluded(last.clone());
         }
     }
 
@@ -223,12 +306,7 @@ impl Replica {
         leaves: BTreeSet<Bytes>,
         rest: impl Fn(Duration) -> R,
     ) -> Result<u64, ReplicaError> {
-        let correct = move |shard: &Shard, sums: &LeafSums| {
-            let is_known = shard.census.doubts_leaves(partition);
-            let suspicion = if is_known { Suspicion::KnownDamage } else { Suspicion::Unexplained };
-            shard.correct_leaves(partition, sums, Some(&leaves), suspicion)
-        };
-        self.sum_leaves(Span::of(partition), rest, correct).await
+        self.correct_leaves(partition, Suspects::Unexplained(&leaves), rest).await
     }
 }
 
@@ -251,24 +329,19 @@ impl Shard {
         self.leaf_scans.for_each(|scan| scan.is_spoilt |= scan.passed.contains(stored));
     }
 
-    /// Makes the `suspects`, or else all leaves, equal to the partition's `sums`. Returns how many were wrong.
-    pub(super) fn correct_leaves(
+    /// Makes some leaves equal to the partition's `sums`. Returns how many were wrong.
+    fn correct_leaves(
         &self,
         partition: PartitionId,
         sums: &LeafSums,
-        suspects: Option<&BTreeSet<Bytes>>,
-        suspicion: Suspicion,
+        leaves: Vec<Bytes>,
+        is_unexplained: bool,
     ) -> Result<u64, ReplicaError> {
         self.check_writable()?;
-        let expected = sums.to_leaves(partition, |prefix| self.classes.of(prefix));
-        let all = || read_leaves(&*self.storage, partition).into_keys().chain(expected.keys().cloned()).collect();
         let mut batch = Batch::new();
         let mut readable = 0_u64;
-        for leaf in suspects.cloned().unwrap_or_else(all) {
-            if leaf.last().is_some_and(|number| sums.unknown.contains(number)) {
-                continue;
-            }
-            let sum = expected.get(&leaf).copied().unwrap_or_default();
+        for leaf in leaves {
+            let Some(sum) = sums.expected(&leaf, |prefix| self.classes.of(prefix)) else { continue };
             let stored = self.storage.get(Keyspace::Merkle, &leaf).map(|sum| sum.as_ref().map_or(0, decode_sum));
             if stored != Ok(sum) {
                 batch.put(Keyspace::Merkle, leaf, sum.to_le_bytes().to_vec());
@@ -276,7 +349,7 @@ impl Shard {
             }
         }
         let wrong = batch.changes().len() as u64;
-        if readable > 0 && suspicion == Suspicion::Unexplained {
+        if readable > 0 && is_unexplained && !self.census.doubts_leaves(partition) {
             error!(%partition, wrong = readable, "Merkle leaves did not match their objects and were recomputed; \
                 check the disk for lost writes");
             self.handle_possible_loss(partition, &mut batch)?;

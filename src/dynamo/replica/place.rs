@@ -90,6 +90,13 @@ pub(super) fn leaf_key(partition: PartitionId, class: u16, hour: u32, leaf: u8) 
     key.into()
 }
 
+/// Returns the placement class, expiry hour and leaf in a [`leaf_key`].
+pub(super) fn parse_leaf_key(key: &[u8]) -> Option<(u16, u32, u8)> {
+    let (class, rest) = key.get(4..)?.split_first_chunk()?;
+    let (hour, leaf) = rest.split_first_chunk()?;
+    Some((u16::from_be_bytes(*class), u32::from_be_bytes(*hour), *leaf.first()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,7 +28,7 @@ use tracing::{error, warn};
 use super::class::{Classes, bucket_prefix_of};
 use super::health::Health;
 use super::index::{index_digest, index_entry};
-use super::leaves::{Element, LeafSums, Suspicion, no_rest};
+use super::leaves::{Element, LeafSums, Suspects, no_rest};
 use super::place::{Place, leaf_key, leaf_of_key, name_of};
 use super::scan::{Limit, Span};
 use super::shard::Shard;
@@ -159,10 +159,7 @@ impl Replica {
         }
         let (mut done, doubtful) = self.run(partition, move |shard| shard.scrub(&span)).await??;
         if !doubtful.is_empty() {
-            let correct = move |shard: &Shard, sums: &LeafSums| {
-                shard.correct_leaves(partition, sums, Some(&doubtful), Suspicion::KnownDamage)
-            };
-            done.leaves_mended = self.sum_leaves(Span::of(partition), no_rest, correct).await?;
+            done.leaves_mended = self.correct_leaves(partition, Suspects::Damaged(&doubtful), no_rest).await?;
         }
         Ok(done)
     }

@@ -18,14 +18,15 @@ async fn purge_reads_each_key_once_and_deletes_ranges() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changing_n_scans_on_a_reader_thread() {
     let _cpu = cpu::shared().await;
-    let running = Running::with_keys(KEYS).await;
+    let running = Running::with_leaves(KEYS).await;
+    // A pause must not stop a move that a write has begun, because anti-entropy waits for it.
     running.steer("purging", WorkerCommand::Pause);
     running.set_n("large", 2).await;
     merge(&running.node, "large", 0, 1, value(1)).await;
-    running.steer("purging", WorkerCommand::Resume);
+
     running.wait_until_reclassified("large").await;
     let counts = running.store.take_counts();
-    assert!(counts.blocking_reads < 200, "{counts:?}");
+    assert!(counts.blocking_reads < 200 && counts.largest_commit < 2000, "{counts:?}");
     assert!(running.metric("quorate_storage_job_longest_seconds").is_some_and(|seconds| seconds != 0.0));
     running.finish().await;
 }

@@ -97,3 +97,19 @@ async fn transfer_and_resync_resume() {
     joiner.finish().await;
     source.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_moved_leaves_are_recomputed() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_leaves(2000).await;
+    running.steer("purging", WorkerCommand::Pause);
+    running.set_n("large", 2).await;
+    running.store.steps_left.store(2, SeqCst);
+    running.steer("purging", WorkerCommand::Resume);
+    until("the node is killed", async || running.store.is_killed()).await;
+    assert!(!running.audit().wrong.is_empty(), "the move must be unfinished");
+    let running = running.stop().await.start().await;
+    until("the leaves are recomputed", async || running.is_counted()).await;
+    running.scrub().await;
+    running.finish().await;
+}

@@ -125,6 +125,15 @@ impl Running {
         running
     }
 
+    /// Like [`Self::with_keys`], but each key expires in another hour, and so has a Merkle leaf of its own.
+    async fn with_leaves(keys: u64) -> Self {
+        let running = Self::with_keys(0).await;
+        let write = |key| merge(&running.node, "large", key, 0, expiring(Wall(FAR_AHEAD.0 + key * 3_600_000)));
+        futures_util::stream::iter(0..keys).for_each_concurrent(256, write).await;
+        running.store.take_counts();
+        running
+    }
+
     async fn fill(&self, name: &str, keys: Range<u64>, payload: Payload) {
         let write = |key| merge(&self.node, name, key, 0, payload.clone());
         futures_util::stream::iter(keys).for_each_concurrent(256, write).await;
@@ -185,6 +194,8 @@ impl Running {
         let wanted = Arc::new([(bucket(name), class)].into());
         let wrong = || self.node.replica().misclassified_buckets(PARTITION, Arc::clone(&wanted));
         until("the bucket is in its new Merkle tree", async || wrong().await.unwrap().is_empty()).await;
+        let has_moved = |leaves: replica::Leaves| leaves.keys().all(|leaf| leaf[4..6] == class.to_be_bytes());
+        until("all leaves have moved", async || has_moved(self.node.replica().leaves(PARTITION).await.unwrap())).await;
     }
 
     /// Runs a scrub, which must find nothing.

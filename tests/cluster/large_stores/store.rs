@@ -18,6 +18,8 @@ pub(super) struct Counts {
     /// The reads that were not part of a scan.
     pub(super) lookups: u64,
     pub(super) single_deletes: u64,
+    /// The most changes in one commit, in any keyspace.
+    pub(super) largest_commit: usize,
 }
 
 type Hook = Arc<dyn Fn() + Send + Sync>;
@@ -66,7 +68,9 @@ impl Store {
         let changes = || batch.changes().iter();
         self.steps_left.fetch_sub(changes().any(|change| matches!(change, Change::Add(..))).into(), SeqCst);
         let deletes = changes().filter(|change| matches!(change, Change::Delete(Keyspace::Objects, _)));
-        self.counts.lock().unwrap().single_deletes += deletes.count() as u64;
+        let mut counts = self.counts.lock().unwrap();
+        counts.single_deletes += deletes.count() as u64;
+        counts.largest_commit = counts.largest_commit.max(changes().len());
         Ok(())
     }
 }

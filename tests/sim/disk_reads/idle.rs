@@ -24,7 +24,8 @@ async fn idle_reads(world: &World, meter: &Mutex<Meter>, period: Duration) -> Re
     let nodes: Vec<_> = (0..world.cluster.len()).filter_map(|machine| world.cluster.node(machine)).collect();
     let run_workers = || {
         for node in &nodes {
-            for worker in node.workers_view().workers {
+            // Cleanup runs every minute. Only a manual run searches the unchanged partitions again.
+            for worker in node.workers_view().workers.iter().filter(|worker| worker.name != "leftovers") {
                 let is_paused = worker.name == "scrub";
                 node.steer(&worker.name, if is_paused { WorkerCommand::Pause } else { WorkerCommand::Run }).unwrap();
             }

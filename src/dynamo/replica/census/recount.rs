@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::derived::Changes;
-use super::super::leaves::{LeafSums, Suspicion};
+use super::super::leaves::Suspects;
 use super::super::scan::{Chunk, Limit, Span};
 use super::super::shard::Shard;
 use super::super::{Replica, ReplicaError};
@@ -44,8 +44,7 @@ impl Replica {
         loop {
             let mut began = self.inner.clock.now();
             if census.doubts_leaves(partition) {
-                let finish = move |shard: &Shard, sums: &LeafSums| shard.replace_doubted_leaves(partition, sums);
-                self.sum_leaves(Span::of(partition), &rest, finish).await?;
+                self.correct_leaves(partition, Suspects::All, &rest).await?;
                 began = self.inner.clock.now();
             } else if let Some(after) = cursor(|tally| &tally.tombstones.loaded_through) {
                 self.load_tombstones(partition, after).await?;
@@ -178,11 +177,11 @@ impl Shard {
         if matches!(error, StorageError::Corrupt { .. }) && !needs_salvage { self.recount(partition) } else { Ok(()) }
     }
 
-    fn replace_doubted_leaves(&self, partition: PartitionId, sums: &LeafSums) -> Result<(), ReplicaError> {
-        self.correct_leaves(partition, sums, None, Suspicion::KnownDamage)?;
+    /// Records that all leaves of a partition are right again.
+    pub(in crate::dynamo::replica) fn end_doubt(&self, partition: PartitionId) -> Result<(), ReplicaError> {
         self.census.tally(partition).iter_mut().for_each(|tally| tally.doubts_leaves = false);
         let mut changes = Changes::new(self, Batch::new());
-        changes.batch.delete(Keyspace::Merkle, Table::DoubtedLeaves.row_of(partition));
+        self.census.store_doubt(partition, false, &mut changes.batch);
         changes.commit(Durability::Os)
     }
 }
