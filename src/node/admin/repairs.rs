@@ -155,8 +155,9 @@ impl RepairOperations {
         let mut state = operation.state();
         state.done = done;
         let unfinished = || {
-            let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
-            format!("{} replica pairs could not be fully compared{reason}", done.unfinished)
+            let reason =
+                reason.as_deref().unwrap_or("a replica may be resyncing, or reindexing a bucket whose n changed");
+            format!("{} replica pairs could not be fully compared: {reason}", done.unfinished)
         };
         let compared = match (done.unfinished, done.failed) {
             (1.., _) => Some(unfinished()),
