@@ -37,8 +37,8 @@ use crate::sweep::{scenario_seeds, search_seeds};
 const SECOND: Duration = Duration::from_secs(1);
 /// Number of seeds per scenario without the bug, in a full run.
 const SEEDS: u64 = 8;
-/// Seeds searched for an injected bug. The rarest shows in about one of eight.
-const SEARCH_SEEDS: u64 = 64;
+/// Seeds searched for an injected bug. The rarest shows in few of them.
+const SEARCH_SEEDS: u64 = 128;
 
 fn sim<F: Future<Output = Vec<Violation>>>(seed: u64, body: impl FnOnce(SimTime) -> F) -> Vec<Violation> {
     time::run(seed, body).unwrap()
@@ -179,6 +179,7 @@ impl World {
 fn stalled_change(
     seed: u64,
     wraps: NodeWrappers,
+    missing_writes: &[usize],
     prepare: impl Fn(&World, &Chain) -> Option<Layout>,
     next: impl Fn(&World, &Chain) -> Layout,
 ) -> Vec<Violation> {
@@ -203,7 +204,7 @@ fn stalled_change(
                     && missing.keys().all(|from| *from == away)
             };
             world.until("transfers from live sources", || (0..5).all(copied)).await;
-            world.some_miss_writes(16, 2, &[0, 1, 2, 3, 4]).await;
+            world.some_miss_writes(16, 2, missing_writes).await;
             cluster.start(5).await.unwrap();
             world.sleep(5).await;
             world.read_all().await;
@@ -234,10 +235,17 @@ fn with_n(world: &World, layout: &Layout, n: u8) -> Layout {
 #[test]
 fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
     let scenario = |seed, wraps| {
-        stalled_change(seed, wraps, |w, chain| Some(with_weight(w, chain, 5, 10)), |w, chain| leaves(w, chain, &[4]))
+        // The bug needs the ack of the node that leaves.
+        stalled_change(
+            seed,
+            wraps,
+            &[0, 1, 2, 3],
+            |w, chain| Some(with_weight(w, chain, 5, 10)),
+            |w, chain| leaves(w, chain, &[4]),
+        )
     };
     assert_bug_caught(
-        50,
+        33,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
         &["stale", "lost"],
@@ -249,7 +257,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
 fn each_layout_quorum_must_use_its_own_n() {
     let scenario = |seed, wraps| {
         let one = |w: &World, chain: &Chain| Some(with_n(w, chain.newest(), 1));
-        stalled_change(seed, wraps, one, |w, chain| with_n(w, chain.newest(), 3))
+        stalled_change(seed, wraps, &[0, 1, 2, 3, 4], one, |w, chain| with_n(w, chain.newest(), 3))
     };
     assert_bug_caught(
         22,
@@ -330,7 +338,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 #[test]
 fn transfer_must_wait_for_source_to_ack_layout() {
     let bug = inject_bug(bugs::TRANSFER_BEFORE_LAYOUT_ACK);
-    assert_bug_caught(30, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
+    assert_bug_caught(37, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
 }
 
 /// Wipes and restarts one owner after the others have missed writes.

@@ -202,7 +202,17 @@ impl Running {
     async fn scrub(&self) {
         let passes = || self.node.metrics().scrub.passes.get();
         let before = passes();
-        self.steer("scrub", WorkerCommand::Run);
+        let began = || self.node.scrub_report().unwrap().began;
+        let earlier = began();
+        // A worker misses a command that arrives before its task has first run.
+        let has_begun = async || {
+            if began() == earlier {
+                self.steer("scrub", WorkerCommand::Run);
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            began() != earlier
+        };
+        until("the scrub begins", has_begun).await;
         until("the scrub ends", async || passes() > before).await;
         let report = self.node.scrub_report().unwrap();
         assert_eq!(report.found + report.index + report.disagreed + report.leaves + report.gaps, 0, "{report:?}");

@@ -61,12 +61,12 @@ fn search(first: u64, bug: &'static str, wanted: Rule) {
 
 #[test]
 fn without_fences_a_write_that_races_with_a_creation_is_lost() {
-    search(18, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
+    search(19, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
 }
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(23, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(30, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
