@@ -397,6 +397,7 @@ impl RecoveryWorker {
         let mut after = cursors.of(from);
         let mut has_skipped = false;
         loop {
+            self.replica.wait_for_compaction().await;
             // Register as in flight, which delays acknowledging newer layouts.
             let _guard = self.layout_manager.in_flight().take();
             let page = self.page(partition, from, after).await?;

@@ -316,6 +316,7 @@ impl Transfers {
         loop {
             // Pause before taking the guard, so that a paused worker does not delay newer layouts.
             activity.hold_back(self.inner.worker.wait_if_paused()).await;
+            replica.wait_for_compaction().await;
             let began = env.clock.now();
             // Register as in flight, which delays acknowledging newer layouts.
             let guard = layout_manager.in_flight().take();

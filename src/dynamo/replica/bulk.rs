@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Included;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -13,6 +14,9 @@ use super::{MergeRequest, Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
 
 const KEYS_PER_JOB: usize = 1024;
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Longest wait before one page. Pages must keep arriving, or the other members would abort the join.
+const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(5);
 
 /// The number of objects that were not merged, because their keys are quarantined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -21,6 +25,15 @@ pub(crate) struct Quarantined(pub(crate) usize);
 pub(super) type BulkResult = Result<Quarantined, ReplicaError>;
 
 impl Replica {
+    /// Lets compaction catch up before the next page. Bulk merges can outrun it, and the store would then stop all writes.
+    pub(crate) async fn wait_for_compaction(&self) {
+        let until = self.inner.clock.now() + MAX_COMPACTION_WAIT;
+        let is_behind = || self.inner.storage.maintenance().is_some_and(|store| store.is_compaction_behind());
+        while is_behind() && self.inner.clock.now() < until {
+            self.inner.clock.sleep(COMPACTION_POLL_INTERVAL).await;
+        }
+    }
+
     /// Merges objects, which should be in the order of their storage keys. Waits while the storage queue is full. After an
     /// error, some of them may have been merged.
     pub(crate) async fn merge_many(&self, requests: &[MergeRequest]) -> BulkResult {

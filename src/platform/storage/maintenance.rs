@@ -54,6 +54,12 @@ pub trait Maintenance {
         Ok(Some(CompactionPlan { steps: self.begin_compaction()?, usage }))
     }
 
+    /// Returns whether bulk writes should wait for compaction, because the store would soon stop all writes. Does not block.
+    #[doc(hidden)]
+    fn is_compaction_behind(&self) -> bool {
+        false
+    }
+
     /// Compresses the last level with zstd until the store is closed. Releases before 0.6.0 may be unable to read that.
     #[doc(hidden)]
     fn enable_zstd(&self) -> Result<(), StorageError> {

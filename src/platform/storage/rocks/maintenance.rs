@@ -9,6 +9,7 @@ use rocksdb::{
 };
 use tracing::warn;
 
+use super::tuning::MAX_LEVEL0_FILES;
 use super::{RocksStorage, successor, tables, write_error};
 use crate::platform::storage::{
     CompactionPlan, CompactionStep, Keyspace, Maintenance, Storage, StorageError, Urgency, Usage,
@@ -48,6 +49,13 @@ impl Maintenance for RocksStorage {
 
     fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
         self.plan(urgency)
+    }
+
+    fn is_compaction_behind(&self) -> bool {
+        let level0_files = properties::num_files_at_level(0);
+        let is_behind = |keyspace| self.property(keyspace, &level0_files) >= u64::from(MAX_LEVEL0_FILES) * 2 / 3;
+        // A damaged store neither compacts nor stops its writes.
+        self.damage().is_none() && Keyspace::ALL.into_iter().any(is_behind)
     }
 
     fn enable_zstd(&self) -> Result<(), StorageError> {
@@ -358,6 +366,26 @@ mod tests {
         std::fs::remove_file(store.path.join(&files[0].name[1..])).unwrap();
         let polls = (1..100).find(|_| store.poll_garbage().is_err()).unwrap();
         assert!(polls > 1 && polls == files.len().div_ceil(tables::FILES_PER_POLL), "{polls}");
+    }
+
+    #[test]
+    fn compaction_counts_as_behind_well_before_writes_stop() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = RocksStorage::open(directory.path(), &RocksOptions::default()).unwrap();
+        store
+            .db
+            .set_options_cf(store.family(Keyspace::Index).unwrap(), &[("disable_auto_compactions", "true")])
+            .unwrap();
+        let files = (1..MAX_LEVEL0_FILES).find(|_| {
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Index, "k", "v");
+            store.commit(batch, Durability::Os).unwrap();
+            store.flush_buffers().unwrap();
+            store.is_compaction_behind()
+        });
+        assert_eq!(files, Some(24));
+        store.compact().unwrap();
+        assert!(!store.is_compaction_behind());
     }
 
     #[test]

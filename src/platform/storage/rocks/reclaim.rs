@@ -156,7 +156,7 @@ impl RocksStorage {
         self.family(keyspace).map_or(0, |family| self.db.get_approximate_sizes_cf(family, &[Range::new(from, to)])[0])
     }
 
-    fn property(&self, keyspace: Keyspace, name: &PropName) -> u64 {
+    pub(super) fn property(&self, keyspace: Keyspace, name: &PropName) -> u64 {
         self.family(keyspace).ok().and_then(|family| self.db.property_int_value_cf(family, name).ok()?).unwrap_or(0)
     }
 }

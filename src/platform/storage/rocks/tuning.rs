@@ -9,7 +9,7 @@ use super::RocksOptions;
 use crate::platform::storage::{COMPACTION_INPUT, Keyspace, sum};
 
 /// Write stall thresholds: level-0 files per keyspace and pending compaction bytes. Both are RocksDB's defaults.
-const MAX_LEVEL0_FILES: u8 = 36;
+pub(super) const MAX_LEVEL0_FILES: u8 = 36;
 const MAX_PENDING_COMPACTION_BYTES: usize = 256 << 30;
 
 /// Keeps the WAL's syncs from waiting behind background work. `strict_bytes_per_sync` limits the unwritten pages of a
