@@ -8,7 +8,7 @@
 //!
 //! Each page carries the source's sealed GC epoch. A node that detects its own rollback from it discards its copy
 //! first, because importing the GC state would hide the rollback. Pages are checksummed in transit, and records are
-//! merged in bulk, with the checks of any other merge.
+//! merged in bulk or ingested as table files, with the checks of any other merge.
 //!
 //! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
 //! transfers; each persists progress together with the data merged before it.
@@ -33,13 +33,14 @@ use super::recovery::merge_requests;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, Quarantined, Replica, ReplicaError, bucket_of, end_of_bucket};
+use crate::dynamo::replica::{MergeCause, PageLoader, Pages, Replica, ReplicaError, bucket_of, end_of_bucket};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::Layout;
+use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::PendingTransfer;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
@@ -313,6 +314,8 @@ impl Transfers {
             .filter(|(_, candidate)| (since..=layout).contains(candidate))
             .map(|(after, _)| after)
             .unwrap_or_default();
+        let mut checkpoint = after.clone();
+        let mut loader = PageLoader::new(replica);
         loop {
             // Pause before taking the guard, so that a paused worker does not delay newer layouts.
             activity.hold_back(self.inner.worker.wait_if_paused()).await;
@@ -345,7 +348,7 @@ impl Transfers {
                 Err(reason) => return Err(failed(reason.to_string())),
             };
             let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
-            let next = self.apply_page(partition, source, layout, after.is_empty(), page).await;
+            let next = self.apply_page(&mut loader, partition, source, layout, after.is_empty(), page).await;
             drop(guard);
             let worked = env.clock.now().since(began);
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
@@ -358,20 +361,28 @@ impl Transfers {
                 pace.await;
             }
             self.inner.worker.rest(Priority::High, worked).await;
-            let Some(next) = next? else { return Ok(!after.is_empty()) };
-            after = next;
+            after = match next? {
+                (Pages::Discarded, _) => checkpoint.clone(),
+                (_, None) => return Ok(!after.is_empty()),
+                (Pages::Staged, Some(next)) => next,
+                (Pages::Stored, Some(next)) => {
+                    checkpoint = next.clone();
+                    next
+                }
+            };
         }
     }
 
-    /// Merges one page, saves a checkpoint and returns the key to resume after.
+    /// Loads one page, and saves a checkpoint if it is stored. Also returns the key after which the next page starts.
     async fn apply_page(
         &self,
+        loader: &mut PageLoader<'_>,
         partition: PartitionId,
         source: StoreId,
         layout: u64,
         is_first: bool,
         mut page: Page,
-    ) -> Result<Option<Bytes>, TransferError> {
+    ) -> Result<(Pages, Option<Bytes>), TransferError> {
         let Inner { replica, metrics, env, .. } = &*self.inner;
         let failed = |reason: String| {
             TransferError::Failed(format!("transfer from {}: {reason}", self.inner.layout_manager.name(source)))
@@ -410,7 +421,7 @@ impl Transfers {
             }
         }
         let (objects, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.record.len() as u64).sum());
-        self.merge_all(entries, Epoch(epoch)).await.map_err(|error| match error {
+        let pages = self.load(loader, entries, Epoch(epoch), next.is_none()).await.map_err(|error| match error {
             ReplicaError::NoRoom => TransferError::NoRoom,
             other => failed(other.to_string()),
         })?;
@@ -421,20 +432,33 @@ impl Transfers {
             progress.objects += objects;
             progress.bytes += bytes;
         }
-        if let Some(next) = &next {
+        if let Some(next) = &next
+            && pages == Pages::Stored
+        {
             let point = (resume_key(partition, source), encode_checkpoint(layout, next));
             replica.persist_meta(vec![point]).await.map_err(|error| failed(error.to_string()))?;
         }
-        Ok(next)
+        Ok((pages, next))
     }
 
-    async fn merge_all(&self, entries: Vec<PageEntry>, epoch: Epoch) -> Result<(), ReplicaError> {
-        let Inner { replica, layout_manager, window, .. } = &*self.inner;
-        let layout =
-            layout_manager.newest().ok_or_else(|| ReplicaError::Malformed("this node is not in a cluster".into()))?;
-        let requests = merge_requests(&layout, *window, entries, epoch, MergeCause::Repair)?;
-        // A quarantined key fails the page too; it is retried after recovery.
-        if replica.merge_many(&requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
+    async fn load(
+        &self,
+        loader: &mut PageLoader<'_>,
+        entries: Vec<PageEntry>,
+        epoch: Epoch,
+        is_last: bool,
+    ) -> Result<Pages, ReplicaError> {
+        let Inner { layout_manager, window, .. } = &*self.inner;
+        let snapshot =
+            layout_manager.snapshot().ok_or_else(|| ReplicaError::Malformed("this node is not in a cluster".into()))?;
+        let requests = merge_requests(snapshot.newest(), *window, entries, epoch, MergeCause::Repair)?;
+        let is_old_owner = requests.first().is_some_and(|first| {
+            let bucket = bucket_of(&first.place.stored);
+            replicas_of(&snapshot.chain.live()[0], first.place.partition, bucket.as_ref())
+                .stores()
+                .any(|store| store == snapshot.me)
+        });
+        if is_last || is_old_owner { loader.merge(&requests).await } else { loader.stage(requests).await }
     }
 
     /// Loads a transfer's resume key and the layout version it is for.

@@ -13,7 +13,7 @@ use super::shard::{Loaded, Op, Shard};
 use super::{MergeRequest, Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
 
-const KEYS_PER_JOB: usize = 1024;
+pub(super) const KEYS_PER_JOB: usize = 1024;
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait before one page. Pages must keep arriving, or the other members would abort the join.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(5);

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 pub(super) use self::check::audit_rows;
 use self::due::Due;
 pub(super) use self::due::{DueKey, DueKeys, Task};
-pub(super) use self::rows::{LAST_RUN, ROWS};
-use self::rows::{Table, generation_prefix};
+use self::rows::Table;
+pub(super) use self::rows::{LAST_RUN, ROWS, generation_prefix};
 pub(crate) use self::sizes::Size;
 use self::sizes::{BucketSizes, StoredBucket};
 use self::tombstones::{TombstoneCount, Tombstones};
@@ -42,6 +42,16 @@ pub(super) struct Contribution {
 impl Contribution {
     pub(super) fn of(stored: &[u8], object: &Object) -> Self {
         Self { due: Due::of(object), size: Size::of(stored, object) }
+    }
+
+    /// Adds the contribution of another object of the same bucket generation, unless that needs a row of its own.
+    pub(super) fn absorb(&mut self, other: Self) -> bool {
+        let has_no_row = other.due.iter().all(Option::is_none);
+        if has_no_row {
+            self.size.keys += other.size.keys;
+            self.size.bytes += other.size.bytes;
+        }
+        has_no_row
     }
 }
 
@@ -143,6 +153,10 @@ impl Census {
         } else {
             batch.delete(Keyspace::Merkle, row);
         }
+    }
+
+    pub(super) fn is_counted(&self, partition: PartitionId) -> bool {
+        self.tally(partition).is_some_and(|tally| tally.counted_through.is_none())
     }
 
     pub(super) fn doubts_leaves(&self, partition: PartitionId) -> bool {

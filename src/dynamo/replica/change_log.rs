@@ -117,6 +117,10 @@ impl ChangeLogs {
         })
     }
 
+    pub(super) fn has_log(&self, bucket: &[u8]) -> bool {
+        self.active.load().contains_key(bucket)
+    }
+
     fn active_log(&self, feed: FeedId) -> Option<Arc<ChangeLog>> {
         self.active.load().values().find(|log| log.feed == feed).cloned()
     }

@@ -30,6 +30,7 @@ mod health;
 mod hints;
 mod identity;
 mod index;
+mod ingest;
 mod leaves;
 mod list;
 mod maintenance;
@@ -81,6 +82,7 @@ pub use health::Health;
 pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStats, ValueHintRequest};
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
+pub(crate) use ingest::{PageLoader, Pages};
 pub use list::{Listing, LocalListEntry, LocalListQuery};
 pub(crate) use mergeable::WriteFailure;
 pub(crate) use observer::{Change, CommitObserver};
@@ -225,6 +227,7 @@ impl Replica {
         metrics: &Arc<Metrics>,
         options: &ReplicaOptions,
     ) -> Result<Self, StorageError> {
+        ingest::undo_unfinished(&*storage)?;
         let health = Arc::new(Health::open(&*storage, options.reserve)?);
         check_power_loss(&*storage, &health, &identity, options)?;
         let stranded = stranded::load(&*storage)?;

@@ -39,6 +39,10 @@ impl Observers {
         self.0.rcu(|observers| observers.iter().chain([&observer]).cloned().collect::<Vec<_>>());
     }
 
+    pub(super) fn any_observes(&self, bucket: &[u8]) -> bool {
+        self.0.load().iter().any(|observer| observer.observes(bucket))
+    }
+
     /// Returns the reports to send once `objects` are committed.
     pub(super) fn reports<'a>(&self, objects: impl Iterator<Item = (&'a Bytes, &'a Object)>) -> Reports {
         let (observers, mut reports) = (self.0.load(), Reports::default());

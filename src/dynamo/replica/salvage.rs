@@ -52,8 +52,8 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
     batch.delete(Keyspace::Meta, CLEAN);
     // The change logs were left behind.
     batch.put(Keyspace::Meta, change_log::SALVAGED, Bytes::new());
-    // The last scrub report describes the old files.
-    clear_meta(to, &mut batch, &[b"scrub/"])?;
+    // The last scrub report describes the old files, and the records of an unfinished ingestion are now indexed.
+    clear_meta(to, &mut batch, &[b"scrub/", super::ingest::INTENTS])?;
     set_rollback_flag(&mut batch);
     let partitions: Vec<PartitionId> = grid.partitions().collect();
     Health::open(to, Reserve::Bytes(0))?.mark_rolled_back(to, &partitions, batch)?;

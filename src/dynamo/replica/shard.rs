@@ -911,6 +911,10 @@ impl Loaded {
         }
     }
 
+    pub(super) fn new_record(&self) -> Option<&(Bytes, Digest)> {
+        self.dirty.as_ref()?.record.as_ref()
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         self.dirty.is_some()
     }

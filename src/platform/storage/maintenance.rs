@@ -1,7 +1,10 @@
 //! Upkeep of stores that keep their data in files: flushing, compaction and corruption reports.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+
+use bytes::Bytes;
 
 use super::{Keyspace, StorageError};
 
@@ -66,6 +69,24 @@ pub trait Maintenance {
         Ok(())
     }
 
+    /// Returns whether the store takes table files now. Does not block.
+    #[doc(hidden)]
+    fn can_ingest(&self) -> bool {
+        false
+    }
+
+    /// Starts a table file, which is removed when it is dropped.
+    #[doc(hidden)]
+    fn create_table(&self, keyspace: Keyspace) -> Result<Box<dyn TableFile>, StorageError> {
+        Err(StorageError::Io(format!("this store has no table files for {}", keyspace.name())))
+    }
+
+    /// Moves a finished table file into the store, durably and atomically. The store must have no key in the file's range.
+    #[doc(hidden)]
+    fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError> {
+        Err(StorageError::Io(format!("this store cannot add {} to {}", file.display(), keyspace.name())))
+    }
+
     /// Makes a commit on a full disk wait for space instead of failing, and counts it in `waiters` meanwhile. `None`
     /// ends that, also for the commits that are waiting. Does not block.
     #[doc(hidden)]
@@ -78,6 +99,18 @@ pub trait Maintenance {
     fn recovers_by_reopening(&self) -> bool {
         false
     }
+}
+
+/// A table file that is not yet part of its store.
+pub trait TableFile: Send {
+    /// Appends an entry. Fails unless its key is greater than the last one.
+    fn put(&mut self, key: &Bytes, value: &Bytes) -> Result<(), StorageError>;
+
+    /// Completes and syncs the file.
+    fn finish(&mut self) -> Result<(), StorageError>;
+
+    /// Returns the path to pass to [`Maintenance::ingest`].
+    fn path(&self) -> &Path;
 }
 
 /// An estimate of a store's size, in bytes.

@@ -28,7 +28,7 @@ pub mod rocks;
 pub use copies::{Copies, CopyFile, CopySize};
 pub(crate) use maintenance::COMPACTION_INPUT;
 #[doc(hidden)]
-pub use maintenance::{CompactionPlan, Urgency};
+pub use maintenance::{CompactionPlan, TableFile, Urgency};
 pub use maintenance::{CompactionStep, Maintenance, Usage};
 
 pub use compat::*;

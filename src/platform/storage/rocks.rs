@@ -24,6 +24,7 @@ mod damage;
 mod directory_id;
 mod full_disk;
 mod garbage;
+mod ingest;
 mod lock;
 mod maintenance;
 mod open;
@@ -117,6 +118,9 @@ pub struct RocksStorage {
     garbage: [Mutex<Garbage>; Keyspace::ALL.len()],
     /// Whether a range was deleted since the last [`Maintenance::flush_buffers`].
     has_buffered_range_deletes: AtomicBool,
+    uses_zstd: AtomicBool,
+    /// Number of table files begun for ingestion.
+    staged_files: AtomicUsize,
     /// The table files that the current round of polls has yet to check.
     unchecked_tables: Mutex<Vec<LiveFile>>,
     /// The first commit error. Once set, the store is read-only.

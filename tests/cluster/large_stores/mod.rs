@@ -1,6 +1,7 @@
 //! Background work on RocksDB, in a partition that takes it many steps.
 
 mod cost;
+mod ingestion;
 mod kills;
 mod races;
 mod store;
@@ -181,9 +182,13 @@ impl Running {
     }
 
     async fn set_n(&self, name: &str, n: u8) {
+        self.configure(name, serde_json::json!({ "n": n })).await;
+    }
+
+    async fn configure(&self, name: &str, settings: serde_json::Value) {
         let etag = self.node.bucket(&bucket(name)).unwrap().etag;
         let precondition = Precondition { absent: etag.is_none(), matches: etag };
-        let spec = serde_json::from_value(serde_json::json!({ "n": n })).unwrap();
+        let spec = serde_json::from_value(settings).unwrap();
         self.node.set_bucket(bucket(name), spec, precondition, TIMEOUT).await.unwrap();
     }
 

@@ -3,11 +3,14 @@
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{Batch, Change, Committed, Durability, Entry, Keyspace, Storage, StorageError};
+use quorate::storage::{
+    Batch, Change, Committed, CompactionStep, Durability, Entry, Keyspace, Maintenance, Storage, StorageError,
+    TableFile, Usage,
+};
 
 /// Work on records and index entries.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,7 +23,17 @@ pub(super) struct Counts {
     pub(super) single_deletes: u64,
     /// The most changes in one commit, in any keyspace.
     pub(super) largest_commit: usize,
+    pub(super) ingested_files: u64,
 }
+
+/// A step in the life of a table file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ingestion {
+    Create(Keyspace),
+    Add(Keyspace),
+}
+
+type IngestionHook = Box<dyn Fn(&Store, Ingestion) -> bool + Send + Sync>;
 
 type Hook = Arc<dyn Fn() + Send + Sync>;
 
@@ -31,6 +44,7 @@ pub(super) struct Store {
     pub(super) steps_left: AtomicU64,
     /// Runs after a reader thread has begun a scan, which therefore misses any write that the hook makes.
     pub(super) during_scans: Mutex<Option<Hook>>,
+    before_ingestion: OnceLock<IngestionHook>,
 }
 
 fn is_on_thread(prefix: &str) -> bool {
@@ -40,7 +54,21 @@ fn is_on_thread(prefix: &str) -> bool {
 impl Store {
     pub(super) fn open(directory: &Path) -> Arc<Self> {
         let rocks = RocksStorage::open(directory, &RocksOptions::default()).unwrap();
-        Arc::new(Self { rocks, counts: Mutex::default(), steps_left: u64::MAX.into(), during_scans: Mutex::default() })
+        Arc::new(Self {
+            rocks,
+            counts: Mutex::default(),
+            steps_left: u64::MAX.into(),
+            during_scans: Mutex::default(),
+            before_ingestion: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn enable_ingestion(&self, hook: impl Fn(&Self, Ingestion) -> bool + Send + Sync + 'static) {
+        self.before_ingestion.get_or_init(|| Box::new(hook));
+    }
+
+    fn admit_step(&self, step: Ingestion) -> Result<(), StorageError> {
+        self.before_ingestion.get().unwrap()(self, step).then_some(()).ok_or(StorageError::Io("injected".into()))
     }
 
     /// Returns the counts since the last call.
@@ -100,6 +128,10 @@ impl Storage for Store {
         self.rocks.commit(batch, durability)
     }
 
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        self.before_ingestion.get().map(|_| self as &dyn Maintenance)
+    }
+
     fn flush(&self) -> Result<Committed, StorageError> {
         self.rocks.flush()
     }
@@ -112,5 +144,55 @@ impl Storage for Store {
     ) -> Result<Committed, StorageError> {
         self.admit(&batch)?;
         self.rocks.commit_with_range_deletes(ranges, batch, durability)
+    }
+}
+
+impl Maintenance for Store {
+    fn flush_buffers(&self) -> Result<(), StorageError> {
+        self.rocks.flush_buffers()
+    }
+
+    fn damage(&self) -> Option<&str> {
+        self.rocks.damage()
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.rocks.check()
+    }
+
+    fn usage(&self) -> Usage {
+        self.rocks.usage()
+    }
+
+    fn shared_bytes(&self) -> u64 {
+        self.rocks.shared_bytes()
+    }
+
+    fn overlapping_bytes(&self) -> u64 {
+        self.rocks.overlapping_bytes()
+    }
+
+    fn begin_compaction(&self) -> Result<Vec<CompactionStep>, StorageError> {
+        self.rocks.begin_compaction()
+    }
+
+    fn compact_step(&self, step: &CompactionStep) -> Result<(), StorageError> {
+        self.rocks.compact_step(step)
+    }
+
+    fn can_ingest(&self) -> bool {
+        true
+    }
+
+    fn create_table(&self, keyspace: Keyspace) -> Result<Box<dyn TableFile>, StorageError> {
+        self.admit_step(Ingestion::Create(keyspace))?;
+        self.rocks.create_table(keyspace)
+    }
+
+    fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError> {
+        self.admit_step(Ingestion::Add(keyspace))?;
+        self.rocks.ingest(keyspace, file)?;
+        self.counts.lock().unwrap().ingested_files += 1;
+        Ok(())
     }
 }

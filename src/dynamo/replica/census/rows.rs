@@ -61,7 +61,7 @@ pub(super) fn partition_of(row: &[u8]) -> Option<PartitionId> {
 }
 
 /// Returns the partition, bucket and generation at the start of a storage key.
-pub(super) fn generation_prefix(stored: &[u8]) -> &[u8] {
+pub(in crate::dynamo::replica) fn generation_prefix(stored: &[u8]) -> &[u8] {
     &stored[..stored.len() - generation_and_key_of(stored).map_or(0, |(_, key)| key.len())]
 }
 

@@ -58,6 +58,10 @@ impl NextKeys {
             .for_each(|scans| scans.retain(|scan| !stored.starts_with(&scan.stored_prefix)));
     }
 
+    pub(in crate::dynamo::replica) fn forget_all(&self, partition: PartitionId) {
+        self.scans(partition).iter_mut().for_each(|scans| scans.clear());
+    }
+
     /// Records the index keys that follow `after`, as they are in storage.
     pub(super) fn record(
         &self,

@@ -1,6 +1,7 @@
 //! Flushing, stepwise compaction and corruption handling for RocksDB.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,10 +10,10 @@ use rocksdb::{
 };
 use tracing::warn;
 
-use super::tuning::MAX_LEVEL0_FILES;
+use super::tuning::{MAX_LEVEL0_FILES, last_level_settings};
 use super::{RocksStorage, successor, tables, write_error};
 use crate::platform::storage::{
-    CompactionPlan, CompactionStep, Keyspace, Maintenance, Storage, StorageError, Urgency, Usage,
+    CompactionPlan, CompactionStep, Keyspace, Maintenance, Storage, StorageError, TableFile, Urgency, Usage,
 };
 
 /// Table files of the last level, of about 64 MiB each, per compaction step.
@@ -59,7 +60,20 @@ impl Maintenance for RocksStorage {
     }
 
     fn enable_zstd(&self) -> Result<(), StorageError> {
-        self.compress_last_level("kZSTD")
+        self.compress_last_level("kZSTD").map(|()| self.uses_zstd.store(true, Ordering::Relaxed))
+    }
+
+    fn can_ingest(&self) -> bool {
+        // With zstd, no older release can start, which would ignore an unfinished ingestion.
+        self.uses_zstd.load(Ordering::Relaxed) && self.damage().is_none()
+    }
+
+    fn create_table(&self, keyspace: Keyspace) -> Result<Box<dyn TableFile>, StorageError> {
+        self.create_staged_file(keyspace)
+    }
+
+    fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError> {
+        self.ingest_staged_file(keyspace, file)
     }
 
     fn usage(&self) -> Usage {
@@ -139,19 +153,10 @@ impl RocksStorage {
 
     /// Fails and changes nothing if RocksDB was built without the algorithm.
     fn compress_last_level(&self, algorithm: &str) -> Result<(), StorageError> {
-        let options = [
-            ("bottommost_compression", algorithm),
-            ("bottommost_compression_opts", "{level=1;enabled=true}"),
-            // There are no blob files, but RocksDB checks that it has this algorithm, and not that of the last level.
-            ("blob_compression_type", algorithm),
-        ];
-        // Twice the default size makes small records a tenth smaller, and cheaper to compress.
-        let larger_blocks = [("block_based_table_factory", "{block_size=8192}")];
-        let set = |keyspace, options: &[(&str, &str)]| {
-            self.db.set_options_cf(self.family(keyspace)?, options).map_err(|error| write_error(&error))
-        };
-        set(Keyspace::Index, &options)?;
-        set(Keyspace::Objects, &[&options[..], &larger_blocks[..]].concat())
+        [Keyspace::Index, Keyspace::Objects].into_iter().try_for_each(|keyspace| {
+            let settings = last_level_settings(keyspace, algorithm);
+            self.db.set_options_cf(self.family(keyspace)?, &settings).map_err(|error| write_error(&error))
+        })
     }
 
     /// Records `error` as damage if it reports corruption or an unreadable table file.

@@ -43,6 +43,7 @@ impl RocksStorage {
         }
         // The copy of an abandoned salvage becomes outdated now, and must not be installed if the store is reset later.
         directories::remove_if_present(&data_dir.join(directories::SALVAGED))?;
+        super::ingest::remove_staged_files(&path)?;
         let damage = DamageMarker::load(&path);
         let families =
             families(options, disk_space(&path).map_or(0, |disk| reserve(disk.total)), damage.get().is_none());
@@ -100,6 +101,8 @@ impl RocksStorage {
             damage: None,
             garbage: Keyspace::ALL.map(|keyspace| Mutex::new(Garbage::load(&data_dir.join(DIRECTORY), keyspace))),
             has_buffered_range_deletes: Default::default(),
+            uses_zstd: Default::default(),
+            staged_files: Default::default(),
             unchecked_tables: Default::default(),
             failed: OnceLock::new(),
             space_waiters: Default::default(),

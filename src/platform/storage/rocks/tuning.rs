@@ -141,6 +141,29 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     family
 }
 
+/// Returns the settings that compress the last level with `algorithm`.
+pub(super) fn last_level_settings(keyspace: Keyspace, algorithm: &str) -> Vec<(&'static str, &str)> {
+    let mut settings = vec![
+        ("bottommost_compression", algorithm),
+        ("bottommost_compression_opts", "{level=1;enabled=true}"),
+        // There are no blob files, but RocksDB checks that it has this algorithm, and not that of the last level.
+        ("blob_compression_type", algorithm),
+    ];
+    if keyspace == Keyspace::Objects {
+        // Twice the default size makes small records a tenth smaller, and cheaper to compress.
+        settings.push(("block_based_table_factory", "{block_size=8192}"));
+    }
+    settings
+}
+
+/// Returns the options of a table file that is written for the last level.
+pub(super) fn last_level_options(keyspace: Keyspace) -> Options {
+    let settings = last_level_settings(keyspace, "kZSTD").into_iter().map(|(name, value)| format!("{name}={value}"));
+    family_options(Some(keyspace), &RocksOptions::default(), &Cache::new_lru_cache(0))
+        .get_options_from_string(settings.collect::<Vec<_>>().join(";"))
+        .expect("RocksDB knows these options")
+}
+
 /// Merges operands by 128-bit wrapping addition. Never fails, because a failed merge would stop compactions.
 fn add(_key: &[u8], stored: Option<&[u8]>, added: &MergeOperands) -> Option<Vec<u8>> {
     let total = added.iter().fold(sum(stored), |total, delta| total.wrapping_add(sum(Some(delta))));

@@ -1,0 +1,151 @@
+//! Stores the pages of a transfer as table files where it can, which saves the log, the memtables and most compactions.
+//!
+//! Consecutive pages form a *run*. Ingestion overwrites, so a run covers only a range in which this node has no key, and
+//! all other pages are merged. See `docs/internals/upkeep.md` for the rules.
+
+mod run;
+
+use std::sync::Arc;
+
+use tracing::debug;
+
+pub(super) use self::run::undo_unfinished;
+use self::run::{Row, Run};
+use super::bulk::KEYS_PER_JOB;
+use super::{MergeRequest, Quarantined, Replica, ReplicaError};
+use crate::protocol::types::sync::Mutex;
+
+/// Metadata prefix of the ranges that are being ingested.
+pub(super) const INTENTS: &[u8] = b"ingest/";
+
+/// Bytes that a transfer merges before its first run, so that a small partition adds no small files.
+const FIRST_DELAY: usize = 4 << 20;
+/// Bytes of a full run, whose files are about as large as those of a compaction.
+const MAX_RUN: usize = 128 << 20;
+/// The factor by which runs grow, and by which the delay grows after a short or discarded run.
+const GROWTH: usize = 4;
+
+/// The state of the pages that a transfer has received since its last checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Pages {
+    Stored,
+    /// They are in unfinished table files, so a checkpoint must not cover them.
+    Staged,
+    /// They must be fetched again.
+    Discarded,
+}
+
+/// Stores the pages of one transfer, which arrive in key order.
+pub(crate) struct PageLoader<'a> {
+    replica: &'a Replica,
+    run: Option<Arc<Mutex<Run>>>,
+    /// Bytes stored since the last short or discarded run. They limit the next run, and so the work that it can waste.
+    stored: usize,
+    /// The value of `stored` from which runs begin.
+    delay: usize,
+}
+
+impl<'a> PageLoader<'a> {
+    pub(crate) const fn new(replica: &'a Replica) -> Self {
+        Self { replica, run: None, stored: 0, delay: FIRST_DELAY }
+    }
+
+    /// Adds a page to a run if possible, and merges it otherwise. Reads must not yet rely on this node for its keys,
+    /// because a restart can remove a run that was readable for a moment.
+    pub(crate) async fn stage(&mut self, page: Vec<MergeRequest>) -> Result<Pages, ReplicaError> {
+        let can_ingest = self.replica.storage().maintenance().is_some_and(|store| store.can_ingest());
+        if page.is_empty() || self.stored < self.delay || !can_ingest {
+            return self.merge(&page).await;
+        }
+        let page = Arc::new(page);
+        let Some(run) = self.run_for(&page).await? else { return self.merge(&page).await };
+        let rows = self.check(&run, &page).await?;
+        self.run = Some(Arc::clone(&run));
+        let limit = self.stored.saturating_mul(GROWTH).min(MAX_RUN);
+        let write = self.replica.maintain(move |store| {
+            let mut run = run.lock();
+            run.write(store, &rows).map(|()| run.is_full(limit))
+        });
+        match write.await {
+            Ok(false) => Ok(Pages::Staged),
+            Ok(true) => self.finish_run().await,
+            Err(error) => Ok(self.discard_run(&error)),
+        }
+    }
+
+    /// Finishes the run, and merges a page. A quarantined key fails the page, which is retried after recovery.
+    pub(crate) async fn merge(&mut self, page: &[MergeRequest]) -> Result<Pages, ReplicaError> {
+        if self.finish_run().await? == Pages::Discarded {
+            return Ok(Pages::Discarded);
+        }
+        if self.replica.merge_many(page).await? != Quarantined(0) {
+            return Err(ReplicaError::Damaged);
+        }
+        let bytes = page.iter().map(|request| request.place.stored.len() + request.record.len());
+        self.stored = self.stored.saturating_add(bytes.sum());
+        Ok(Pages::Stored)
+    }
+
+    /// Returns the current run or a new one, if it can take the page.
+    async fn run_for(&self, page: &Arc<Vec<MergeRequest>>) -> Result<Option<Arc<Mutex<Run>>>, ReplicaError> {
+        let job = || {
+            let run = self.run.clone();
+            let page = Arc::clone(page);
+            self.replica.run(page[0].place.partition, move |shard| {
+                let run = run.unwrap_or_else(|| Arc::new(Mutex::new(Run::begin(shard, &page[0]))));
+                Some(run).filter(|run| run.lock().can_take(shard, &page))
+            })
+        };
+        self.replica.retry_if_overloaded(job).await
+    }
+
+    /// Gives a page's objects the checks of a merge, in short jobs.
+    async fn check(&self, run: &Arc<Mutex<Run>>, page: &Arc<Vec<MergeRequest>>) -> Result<Vec<Row>, ReplicaError> {
+        let mut rows = Vec::with_capacity(page.len());
+        for start in (0..page.len()).step_by(KEYS_PER_JOB) {
+            let job = || {
+                let run = Arc::clone(run);
+                let page = Arc::clone(page);
+                let end = page.len().min(start + KEYS_PER_JOB);
+                self.replica.run(page[0].place.partition, move |shard| run.lock().add(shard, &page[start..end]))
+            };
+            rows.append(&mut self.replica.retry_if_overloaded(job).await??);
+        }
+        Ok(rows)
+    }
+
+    async fn finish_run(&mut self) -> Result<Pages, ReplicaError> {
+        let Some(run) = self.run.take() else { return Ok(Pages::Stored) };
+        let partition = run.lock().partition();
+        let bytes = run.lock().bytes();
+        let unfinished = Arc::clone(&run);
+        if let Err(error) = self.replica.maintain(move |_| unfinished.lock().finish_files()).await {
+            return Ok(self.discard_run(&error));
+        }
+        let job = || {
+            let run = Arc::clone(&run);
+            self.replica.run(partition, move |shard| run.lock().ingest(shard))
+        };
+        if let Err(refusal) = self.replica.retry_if_overloaded(job).await?? {
+            return Ok(self.discard_run(&refusal));
+        }
+        debug!(%partition, bytes, "ingested table files");
+        self.stored = self.stored.saturating_add(bytes);
+        if bytes < FIRST_DELAY * GROWTH {
+            self.back_off();
+        }
+        Ok(Pages::Stored)
+    }
+
+    fn discard_run(&mut self, reason: &dyn std::error::Error) -> Pages {
+        debug!(%reason, "cannot ingest table files; the transfer fetches their pages again");
+        self.run = None;
+        self.back_off();
+        Pages::Discarded
+    }
+
+    fn back_off(&mut self) {
+        self.stored = 0;
+        self.delay = self.delay.saturating_mul(GROWTH);
+    }
+}
