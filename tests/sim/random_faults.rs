@@ -81,6 +81,7 @@ fn the_same_seed_is_the_same_run_byte_for_byte() {
 #[test]
 fn the_short_read_path_changes_no_response_and_no_message() {
     let varieties = [RunScenario::Members, RunScenario::Layouts, RunScenario::Sloppy, RunScenario::Everything];
+    let mut sloppy_runs = 0;
     for (seed, variety) in (1..=quick_or_full(4, 40)).zip(varieties.into_iter().cycle()) {
         let [short, long] = [false, true].map(|is_long| {
             let mut options = Options::with(variety, seed, Duration::from_secs(20));
@@ -89,10 +90,14 @@ fn the_short_read_path_changes_no_response_and_no_message() {
             options.rare.extend(is_long.then_some((NO_SHORT_READ_PATH, 1.0)));
             run(&options).unwrap()
         });
-        assert!(long.tally.forced.contains_key(NO_SHORT_READ_PATH), "seed {seed}: no read could take the short path");
+        // A sloppy read can take the short path only while no fallback answers, which some seeds never bring about.
+        let could_be_short = long.tally.forced.contains_key(NO_SHORT_READ_PATH);
+        assert!(could_be_short || variety == RunScenario::Sloppy, "seed {seed}: no read could take the short path");
+        sloppy_runs += u32::from(could_be_short && variety == RunScenario::Sloppy);
         assert!(short.history == long.history, "seed {seed}: the responses differ");
         assert_eq!(short.trace, long.trace, "seed {seed}: the network");
     }
+    assert!(sloppy_runs > 0, "no sloppy read could take the short path");
 }
 
 #[test]
