@@ -106,6 +106,17 @@ fn latency_follows_from_the_delays() {
 }
 
 #[test]
+fn every_command_states_the_defaults_that_decided_its_result() {
+    let lab = Lab::new("");
+    let run = stderr(&lab.expect(0, "run -r 2 -w 2 --duration 1s --keys 5 --probes 0"));
+    let advice = stderr(&lab.expect(1, "advise --p99 5ms"));
+    assert!(advice.contains("--p99 5ms --availability 99%"), "{advice}");
+    for output in [run, advice, stdout(&lab.expect(0, "predict --trials 10"))] {
+        assert!(output.contains("exp(5ms) (--delay)"), "{output}");
+    }
+}
+
+#[test]
 fn writes_wait_for_a_flush_and_the_advice_states_the_limits_of_the_simulator() {
     let lab = Lab::new("");
     let run = "run -r 1 -w 1,2 --delay 10ms --duration 5s --rate 20 --keys 5 --probes 0";

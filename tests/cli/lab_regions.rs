@@ -80,7 +80,25 @@ fn outages_stop_the_requests_that_the_model_says_they_stop() {
     assert!(csv.contains(",replicas,region1,region1_requests,") && csv.contains(",fault2_region3_availability,"));
     let page = lab.file("report.html");
     assert!(page.contains("<td>partition ap</td><td>ap</td>") && page.contains("By the client's region"));
-    assert!(stdout(&lab.expect(1, "advise --stale 0%")).contains("% in us"));
+    assert!(stdout(&lab.expect(1, "advise --stale 0%")).contains("% in ap"));
+}
+
+#[test]
+fn advice_after_the_loss_of_a_region_names_the_settings_that_kept_the_others_available() {
+    for kind in ["crash", "pause"] {
+        let lab = Lab::new(&format!(
+            "regions = 'eu=1,us=1,ap=1'
+            sweep = {{ n = [1], r = ['local_quorum'], w = ['quorum', 'each_quorum'] }}
+            workload = {{ duration = '10s', rate = 100, keys = 20 }}
+            network = {{ delay = '1ms', wan = '40ms' }}
+            faults = [{{ kind = '{kind}', region = 'us', at = '2s', for = '3s' }}]"
+        ));
+        lab.settings("run spec.toml --probes 0");
+        let advice = json(&lab.expect(0, "advise --p99 2s -o json"));
+        assert_eq!(advice["recommended"]["w"], "quorum", "{advice}");
+        assert_eq!(advice["rejected"][0]["setting"]["w"], "each_quorum", "{advice}");
+        assert!(advice["requirements"].as_str().unwrap().contains("clients in us while"), "{advice}");
+    }
 }
 
 #[test]

@@ -49,6 +49,33 @@ impl Results {
         Self { quorate_version: env!("CARGO_PKG_VERSION").into(), engine, complete, simulated_flush, spec, settings }
     }
 
+    /// States the cluster, network, workload and faults that the results depend on, including defaults.
+    pub(crate) fn conditions(&self) -> String {
+        let Spec { regions, network, workload: load, faults, seed, .. } = &self.spec;
+        let nodes = self.spec.node_count();
+        let mut sentences = vec![match self.engine {
+            Engine::Sim => format!("{nodes} simulated nodes. {}", network.describe_delays()),
+            Engine::Real => format!("{nodes} real nodes. {}", network.describe_delays()),
+            Engine::Endpoint => "An existing cluster, without the spec's network delays.".to_owned(),
+        }];
+        if self.engine != Engine::Endpoint && network.loss.fraction() > 0.0 {
+            sentences.push(format!("{} of messages are lost.", network.loss));
+        }
+        sentences.extend(regions.iter().map(|regions| format!("Nodes by region: {regions}.")));
+        sentences.push(format!(
+            "{} requests per second for {}, {} reads, {} keys, {}, timeout {}. Seed {seed}.",
+            load.rate, load.duration, load.reads, load.keys, load.distribution, load.timeout
+        ));
+        for fault in faults {
+            let by = fault.by.map(|by| format!(" by {by}")).unwrap_or_default();
+            sentences.push(format!("Fault: {} at {} for {}{by}.", fault.label(), fault.at, fault.duration));
+        }
+        if !self.complete {
+            sentences.push("The run stopped early, so some settings are missing.".to_owned());
+        }
+        sentences.join(" ")
+    }
+
     /// States what the measurements leave out.
     pub(crate) fn limits(&self) -> String {
         match self.engine {
@@ -188,6 +215,9 @@ pub(crate) struct RegionMeasurement {
     pub(crate) region: RegionName,
     #[serde(flatten)]
     pub(crate) results: ClientResults,
+    /// The results without the requests that met an outage of this whole region, if there were any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) while_up: Option<ClientResults>,
 }
 
 /// The shares of requests that succeeded.

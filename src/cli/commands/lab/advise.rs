@@ -11,7 +11,7 @@ use crate::cli::lab::report::RESULTS_FILE;
 use crate::cli::lab::report::format::{estimate, percent, time};
 use crate::cli::lab::report::tables::{self, Table};
 use crate::cli::lab::results::{ClientResults, Measurement, Results};
-use crate::cli::lab::spec::{Share, Time};
+use crate::cli::lab::spec::{RegionName, Share, Time, list_names};
 use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
@@ -19,9 +19,10 @@ use crate::cli::support::text_file;
 
 pub(super) const HELP: &str = "\
 A setting meets --stale if the upper end of its 95% confidence interval does, or if its read and write quorums are
-strict and overlap, and it had no stale read. With regions, the clients of each region must be within the limits. Of
-the settings whose p99 ties with the fastest, the one with the fewest stale reads is recommended. The advice holds only
-for the regions that were measured. The exit code is 1 if no setting qualifies.
+strict and overlap, and it had no stale read. With regions, the clients of each region must be within the limits,
+except while all its nodes are crashed or paused. Of the settings whose p99 ties with the fastest, the one with the
+fewest stale reads is recommended. The advice holds only for the delays and regions that were measured. The exit code
+is 1 if no setting qualifies.
 
 Examples:
   quorate lab advise --p99 10ms --stale 0.1%
@@ -48,6 +49,22 @@ pub(super) struct AdviseArgs {
 }
 
 impl AdviseArgs {
+    /// States the limits, including the default one, and the requests that they do not apply to.
+    fn requirements(&self, regions_down: &[RegionName]) -> String {
+        let mut limits = Vec::from_iter(self.p99.map(|limit| format!("--p99 {limit}")));
+        limits.extend(self.stale.map(|limit| format!("--stale {limit}")));
+        limits.push(format!("--availability {}", self.availability));
+        let required = format!("Required: {}.", limits.join(" "));
+        if regions_down.is_empty() {
+            return required;
+        }
+        format!(
+            "{required} No setting can serve the clients in {} while their own region is down, so those requests \
+             count only in a setting's totals, and not against these limits.",
+            list_names(regions_down)
+        )
+    }
+
     /// Describes each limit that a setting misses, in the region that misses it most.
     fn missed_limits(&self, measured: &Measurement) -> Vec<String> {
         let mut objections = Vec::new();
@@ -74,23 +91,42 @@ impl AdviseArgs {
 
 /// Returns the results of the region with the highest cost, and a suffix that names it. Without regions, returns all.
 fn worst(measured: &Measurement, cost: impl Fn(&ClientResults) -> f64) -> (ClientResults, String) {
-    match measured.by_region.iter().max_by(|a, b| cost(&a.results).total_cmp(&cost(&b.results))) {
+    let with_requests = measured.by_region.iter().filter(|region| region.results.availability.all.samples > 0);
+    match with_requests.max_by(|a, b| cost(&a.results).total_cmp(&cost(&b.results))) {
         Some(region) => (region.results, format!(" in {}", region.region)),
         None => (measured.overall(), String::new()),
     }
 }
 
+/// Replaces the results of each region that was down by those from while it was up, and returns these regions.
+fn exclude_outages(settings: &mut [Measurement]) -> Vec<RegionName> {
+    let mut names = Vec::new();
+    for measured in settings.iter_mut().flat_map(|measured| &mut measured.by_region) {
+        let Some(while_up) = measured.while_up else { continue };
+        measured.results = while_up;
+        if !names.contains(&measured.region) {
+            names.push(measured.region.clone());
+        }
+    }
+    names
+}
+
 pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
     let results = load(&args.results)?;
     let limits = results.limits();
+    let conditions = results.conditions();
     let Results { mut settings, complete, spec, .. } = results;
-    if !complete {
+    let requirements = args.requirements(&exclude_outages(&mut settings));
+    if !complete && args.output == Some(Format::Json) {
         note("note: the run stopped early, so some settings were not measured");
     }
     settings.sort_by(|a, b| p99(&a.overall()).total_cmp(&p99(&b.overall())));
     let (qualifying, rejected): (Vec<_>, Vec<_>) =
         settings.iter().partition(|measured| args.missed_limits(measured).is_empty());
     let recommended = recommend(&qualifying);
+    let rows =
+        rejected.iter().map(|measured| vec![measured.setting.to_string(), args.missed_limits(measured).join("; ")]);
+    let reasons = Table { header: vec!["SETTING", "REJECTED FOR"], rows: rows.enumerate().collect() };
     if args.output == Some(Format::Json) {
         let qualifying: Vec<_> = qualifying.iter().map(|measured| measured.setting).collect();
         let explain =
@@ -101,6 +137,8 @@ pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
             "instructions": recommended.map(|measured| Instructions::new(&spec, measured.setting)),
             "qualifying": qualifying,
             "rejected": rejected,
+            "requirements": requirements,
+            "conditions": conditions,
             "limits": limits,
         }))?)?;
     } else if let Some(measured) = recommended {
@@ -109,17 +147,18 @@ pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
         let regions = render_optional(tables::regions([measured], wide));
         let guarantees = render_guarantees([measured.setting]);
         let table = render(tables::settings(qualifying, wide));
+        let reasons = render_optional((!rejected.is_empty()).then_some(reasons));
         let advice = format!("Use {}:\n{instructions}{regions}{guarantees}", measured.setting);
-        print(format!("{advice}\nQualifying settings, fastest first:\n{table}{LEGEND}").as_bytes())?;
+        print(format!("{advice}\nQualifying settings, fastest first:\n{table}{LEGEND}{reasons}").as_bytes())?;
     } else {
-        let rows =
-            rejected.iter().map(|measured| vec![measured.setting.to_string(), args.missed_limits(measured).join("; ")]);
-        print(render(Table { header: vec!["SETTING", "REJECTED FOR"], rows: rows.enumerate().collect() }).as_bytes())?;
+        print(render(reasons).as_bytes())?;
     }
     if args.output != Some(Format::Json) {
+        note(&requirements);
+        note(&conditions);
         note(&limits);
     }
-    let next = "relax --p99, --stale or --availability, or measure other settings";
+    let next = "relax --p99, --stale or --availability, or measure other settings or conditions";
     recommended.map(drop).ok_or_else(|| Failure::new(Exit::Failed, "none of the measured settings qualifies", next))
 }
 

@@ -60,9 +60,14 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
     let predictions: Vec<_> =
         settings.iter().map(|setting| model::predict(model, &spec, *setting, args.trials, &times)).collect();
     if args.output == Some(Format::Json) {
-        return print(&json(
-            &json!({ "model": model, "trials": args.trials, "seed": spec.seed, "settings": predictions }),
-        )?);
+        let conditions = spec.network.describe_delays();
+        return print(&json(&json!({
+            "model": model,
+            "trials": args.trials,
+            "seed": spec.seed,
+            "conditions": conditions,
+            "settings": predictions,
+        }))?);
     }
     let name = match model {
         Model::Wars => "WARS",
@@ -70,8 +75,9 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
     };
     let title = format!("Fresh reads by time since the write ({name} model, {} trials)", args.trials);
     let title = OutputStyle::stdout().wrapped(&title, 0);
+    let delays = OutputStyle::stdout().wrapped(&spec.network.describe_delays(), 0);
     let table = render(&settings, &predictions, &times);
-    print(format!("{title}\n\n{table}{}", render_guarantees(settings)).as_bytes())
+    print(format!("{title}\n{delays}\n\n{table}{}", render_guarantees(settings)).as_bytes())
 }
 
 /// Renders one row per setting, followed by one per client region if there are regions.

@@ -206,6 +206,7 @@ fn show(results: &Results, format: Option<Format>) -> Result<(), Failure> {
     let guarantees = render_guarantees(results.settings.iter().map(|measured| measured.setting));
     let faults = render_optional(tables::faults(results));
     print(format!("{settings}{LEGEND}{regions}{guarantees}{faults}").as_bytes())?;
+    note(&results.conditions());
     note(&results.limits());
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::workload::{ReadQuality, Sample};
 use crate::cli::lab::results::{
     Availability, ClientResults, FaultMeasurement, FreshnessPoint, Measurement, RegionMeasurement, TimelinePoint,
 };
-use crate::cli::lab::spec::Region;
+use crate::cli::lab::spec::{Region, Spec};
 use crate::cli::lab::stats::{Latency, Proportion, Sorted, to_ms};
 
 const TIMELINE_POINTS: u32 = 40;
@@ -84,18 +84,39 @@ impl Samples<'_> {
         Availability { all: succeeded(self.0.iter()), reads: succeeded(self.reads()), writes: succeeded(self.writes()) }
     }
 
+    fn client_results(&self) -> ClientResults {
+        ClientResults {
+            read_ms: latency(self.reads()),
+            write_ms: latency(self.writes()),
+            stale: self.stale(),
+            availability: self.availability(),
+        }
+    }
+
+    /// Returns a region's samples without those of its outages. Nodes take time to restart, so an outage lasts until a
+    /// request succeeds again.
+    fn outside_outages(&self, spec: &Spec, region: &Region) -> Vec<Sample> {
+        let mut is_in_outage = false;
+        let is_outside = |sample: &Sample| {
+            let due = sample.request.due;
+            let was_down = spec.is_down(region, due) || spec.is_down(region, due + sample.latency);
+            is_in_outage = was_down || (is_in_outage && sample.outcome.is_err());
+            !is_in_outage
+        };
+        self.0.iter().copied().filter(is_outside).collect()
+    }
+
     fn by_region(&self, plan: &Plan<'_>) -> Vec<RegionMeasurement> {
         let measure = |(index, region): (usize, &Region)| {
             let own = self.0.iter().filter(|sample| plan.clients.region(sample.request.client) == index);
             let own: Vec<Sample> = own.copied().collect();
             let own = Samples(&own);
-            let results = ClientResults {
-                read_ms: latency(own.reads()),
-                write_ms: latency(own.writes()),
-                stale: own.stale(),
-                availability: own.availability(),
-            };
-            RegionMeasurement { region: region.name.clone(), results }
+            let while_up = own.outside_outages(plan.spec, region);
+            RegionMeasurement {
+                region: region.name.clone(),
+                results: own.client_results(),
+                while_up: (while_up.len() < own.0.len()).then(|| Samples(&while_up).client_results()),
+            }
         };
         plan.spec.client_regions().enumerate().map(measure).collect()
     }

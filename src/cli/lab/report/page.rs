@@ -5,7 +5,7 @@ use html_escape::encode_text;
 use super::chart::{Chart, DrawError, colour};
 use super::figures;
 use super::tables::{self, Table};
-use crate::cli::lab::results::{Engine, Results};
+use crate::cli::lab::results::Results;
 
 pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError> {
     Ok(format!(
@@ -13,7 +13,7 @@ pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError>
         style = include_str!("page.css"),
         script = include_str!("page.js"),
         name = encode_text(&results.spec.name),
-        summary = encode_text(&summary(results)),
+        summary = encode_text(&results.conditions()),
         limits = encode_text(&results.limits().replace('`', "")),
         choices = choices(results),
         tradeoff = figure(&figures::tradeoff(results))?,
@@ -26,25 +26,6 @@ pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError>
         spec = encode_text(spec),
         version = encode_text(&results.quorate_version),
     ))
-}
-
-fn summary(Results { engine, spec, complete, .. }: &Results) -> String {
-    let (nodes, delay, load) = (spec.node_count(), &spec.network.delay, &spec.workload);
-    let cluster = match engine {
-        Engine::Sim => format!("{nodes} simulated nodes with a one-way delay of {delay}"),
-        Engine::Real => format!("{nodes} real nodes with an added one-way delay of {delay}"),
-        Engine::Endpoint => "An existing cluster, without the spec's network delays".to_owned(),
-    };
-    let regions = match (&spec.regions, &spec.network.wan) {
-        (Some(regions), Some(wan)) => format!(" Nodes by region: {regions}. Round trips added between regions: {wan}."),
-        (Some(regions), None) => format!(" Nodes by region: {regions}."),
-        (None, _) => String::new(),
-    };
-    let warning = if *complete { "" } else { " The run stopped early, so some settings are missing." };
-    format!(
-        "{cluster}.{regions} {} requests per second for {}, {} reads, {} keys, {}. Seed {}.{warning}",
-        load.rate, load.duration, load.reads, load.keys, load.distribution, spec.seed
-    )
 }
 
 /// Returns the sections that only a cluster with regions has.

@@ -97,6 +97,14 @@ impl Spec {
         })
     }
 
+    /// Returns whether every node of a region is crashed or paused at a time of the workload.
+    pub(crate) fn is_down(&self, region: &Region, time: Duration) -> bool {
+        let stops = |fault: &&Fault| {
+            matches!(fault.kind, FaultKind::Crash | FaultKind::Pause) && fault.period().contains(&time)
+        };
+        region.nodes.clone().all(|node| self.faults.iter().filter(stops).any(|fault| self.affects(fault, node)))
+    }
+
     /// Returns the settings to compare, sorted and without duplicates.
     pub(crate) fn settings(&self) -> Vec<QuorumSetting> {
         self.sweep.settings(self.region_count())
@@ -171,6 +179,14 @@ impl Default for NetworkSpec {
 }
 
 impl NetworkSpec {
+    /// Describes the delays in a sentence, with the flags that set them.
+    pub(crate) fn describe_delays(&self) -> String {
+        let mut parts = vec![format!("Each link adds a one-way delay of {} (--delay)", self.delay)];
+        parts.extend(self.write_delay.iter().map(|delay| format!("or {delay} for writes (--write-delay)")));
+        parts.extend(self.wan.iter().map(|wan| format!("plus round trips of {wan} between regions (--wan)")));
+        parts.join(", ") + "."
+    }
+
     pub(crate) fn write_delay(&self) -> &Delay {
         self.write_delay.as_ref().unwrap_or(&self.delay)
     }
