@@ -31,8 +31,10 @@ pub(crate) enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Bytes),
-    /// Text for people, as from `INFO`.
-    Verbatim(Bytes),
+    /// Text for people, as from `INFO`, after its format, such as `txt`.
+    Verbatim([u8; 3], Bytes),
+    /// The digits of an integer of any size, without line breaks.
+    BigNumber(Bytes),
     Double(f64),
     Null,
     /// A null in place of an array, which RESP2 distinguishes.
@@ -64,6 +66,10 @@ impl Reply {
 
     pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
         Self::Bulk(bytes.into())
+    }
+
+    pub(crate) fn text(text: String) -> Self {
+        Self::Verbatim(*b"txt", text.into())
     }
 
     pub(crate) fn count(count: usize) -> Self {
@@ -104,8 +110,15 @@ impl Reply {
             (Self::Status(text), _) => put_line(b'+', text, out),
             (Self::Error(text), _) => put_line(b'-', text, out),
             (Self::Integer(number), _) => put_number(b':', *number < 0, number.unsigned_abs(), out),
-            (Self::Bulk(bytes), _) | (Self::Verbatim(bytes), Resp2) => put_string(b'$', b"", bytes, out),
-            (Self::Verbatim(bytes), Resp3) => put_string(b'=', b"txt:", bytes, out),
+            (Self::Bulk(bytes), _) | (Self::Verbatim(_, bytes) | Self::BigNumber(bytes), Resp2) => {
+                put_string(b'$', b"", bytes, out)
+            }
+            (Self::Verbatim([a, b, c], bytes), Resp3) => put_string(b'=', &[*a, *b, *c, b':'], bytes, out),
+            (Self::BigNumber(digits), Resp3) => {
+                out.put_u8(b'(');
+                out.put_slice(digits);
+                out.put_slice(b"\r\n");
+            }
             (Self::Double(number), Resp2) => put_string(b'$', b"", format_double(*number).as_bytes(), out),
             (Self::Double(number), Resp3) => put_line(b',', &format_double(*number), out),
             (Self::Null, Resp2) => out.put_slice(b"$-1\r\n"),
@@ -146,7 +159,9 @@ impl Reply {
             + match self {
                 Self::Status(text) => text.len(),
                 Self::Error(text) => text.len(),
-                Self::Bulk(bytes) | Self::Verbatim(bytes) | Self::Encoded(bytes) => bytes.len(),
+                Self::Bulk(bytes) | Self::Verbatim(_, bytes) | Self::BigNumber(bytes) | Self::Encoded(bytes) => {
+                    bytes.len()
+                }
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
                 Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                     items.iter().map(Self::approximate_len).sum()

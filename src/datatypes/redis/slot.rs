@@ -95,10 +95,12 @@ struct KeyCopy<'a> {
     /// The key's entry. Its value is outdated while `collection` is present.
     entry: Option<Entry>,
     collection: Option<Opened>,
-    /// Whether a command had write access to the collection.
-    is_edited: bool,
     /// Whether a command stored a string, which is a change even if the string is the same.
     is_overwritten: bool,
+    /// Whether a command wrote in another way that `WATCH` must detect, even if the entry ends up the same.
+    is_touched: bool,
+    /// The collection's length when a command first had write access to it.
+    unedited_len: Option<usize>,
 }
 
 pub(super) struct Slot<'a> {
@@ -151,7 +153,7 @@ impl<'a> Slot<'a> {
 
     /// Makes the other methods work on `key`.
     pub(super) fn select(&mut self, key: &Bytes) -> Outcome<&mut Self> {
-        self.create_or_remove_collection();
+        self.finish_edit();
         if self.selected.as_deref() == Some(key) {
             return Ok(self);
         }
@@ -196,7 +198,7 @@ impl<'a> Slot<'a> {
     /// Returns the value with its attributes, for another key to take over.
     pub(super) fn export(&mut self) -> Outcome<Option<Entry>> {
         let Some(mut entry) = self.copy.entry.clone() else { return Ok(None) };
-        if let Some(collection) = self.copy.collection.as_ref().filter(|_| self.copy.is_edited) {
+        if let Some(collection) = self.copy.collection.as_ref().filter(|_| self.copy.unedited_len.is_some()) {
             let too_large = "this request has added more than the bucket's max_value to the collection";
             collection.store(&mut entry, self.max_value).map_err(|_| CommandError::Invalid(too_large))?;
         }
@@ -235,8 +237,15 @@ impl<'a> Slot<'a> {
         self.copy.entry.as_ref().map(|entry| ValueType::of(entry.content_type.as_deref()))
     }
 
+    /// Makes the program write an existing key even if its entry stays the same, which aborts a `WATCH` as in Redis.
+    /// A command that changes a collection's length need not call this.
+    pub(super) const fn touch(&mut self) {
+        self.copy.is_touched |= self.exists();
+    }
+
     /// Removes the value, and returns whether there was one.
     pub(super) fn delete(&mut self) -> bool {
+        self.touch();
         self.copy.collection = None;
         self.copy.entry.take().is_some()
     }
@@ -250,6 +259,7 @@ impl<'a> Slot<'a> {
         if expires_at.is_some_and(|at| at <= self.now) {
             self.delete();
         } else if let Some(entry) = &mut self.copy.entry {
+            self.copy.is_touched |= expires_at.is_some();
             entry.expires_at = expires_at.map(|at| at.min(self.now + LONGEST_TTL));
         }
     }
@@ -287,7 +297,7 @@ impl<'a> Slot<'a> {
     /// Returns the collection to change. The key exists afterwards if the collection is not empty.
     pub(super) fn edit<T: Variant>(&mut self) -> Outcome<&mut T> {
         self.load::<T>()?;
-        self.copy.is_edited = true;
+        self.copy.unedited_len = self.copy.unedited_len.or_else(|| self.copy.collection_len());
         self.load()
     }
 
@@ -318,8 +328,11 @@ impl<'a> Slot<'a> {
         Entry { content_type: content_type.map(str::to_owned), expires_at, ..Entry::default() }
     }
 
-    /// Creates the key of a new collection, or removes that of an empty one.
-    fn create_or_remove_collection(&mut self) {
+    /// Creates the key of a new collection, removes that of an empty one, and touches one whose length has changed.
+    fn finish_edit(&mut self) {
+        if self.copy.unedited_len.is_some_and(|len| Some(len) != self.copy.collection_len()) {
+            self.touch();
+        }
         match self.copy.collection.as_ref().map(|opened| &opened.collection) {
             Some(empty) if empty.len() == 0 => drop(self.delete()),
             Some(new) if !self.exists() => self.copy.entry = Some(self.new_entry(new.value_type().content_type())),
@@ -330,7 +343,7 @@ impl<'a> Slot<'a> {
     /// Ends a command, and counts its steps.
     pub(super) fn finish_command(&mut self, is_linear: bool) -> Outcome<()> {
         let pieces = self.copy.collection.as_ref().map(|opened| opened.collection.elements().piece_count());
-        self.create_or_remove_collection();
+        self.finish_edit();
         if pieces.is_some() && self.lacks_pages() {
             self.budget.restrict(STEPS_WITHOUT_PAGES);
         }
@@ -374,6 +387,10 @@ impl<'a> Slot<'a> {
 }
 
 impl KeyCopy<'_> {
+    fn collection_len(&self) -> Option<usize> {
+        self.collection.as_ref().map(|opened| opened.collection.len())
+    }
+
     fn into_change(
         self,
         now: Wall,
@@ -385,7 +402,7 @@ impl KeyCopy<'_> {
             return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
         };
         let mut max_len = max_value;
-        if let Some(collection) = self.collection.filter(|_| self.is_edited) {
+        if let Some(collection) = self.collection.filter(|_| self.unedited_len.is_some()) {
             collection.store(&mut entry, max_value)?;
             if entry.value.len() as u64 > max_value && tree_of(&entry).is_none() {
                 max_len = collection.max_json(max_value);
@@ -394,7 +411,7 @@ impl KeyCopy<'_> {
                 }
             }
         }
-        if !self.is_overwritten && original == Some(&entry) {
+        if !self.is_overwritten && !self.is_touched && original == Some(&entry) {
             return Ok(Change::Keep);
         }
         let len = entry.value.len();

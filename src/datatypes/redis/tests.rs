@@ -364,7 +364,7 @@ mod scripts {
     fn script_depends_only_on_its_seed_and_the_time() {
         let source = "return {math.random(1e9), tostring({}), tostring(type), redis.call('TIME')}";
         assert_eq!(eval(source), eval(source));
-        assert!(eval(source).ends_with("$5 table $8 function *2 $4 1000 $1 0"));
+        assert!(eval(source).ends_with("$21 table: 0x000000000001 $24 function: 0x000000000002 *2 $4 1000 $1 0"));
         assert_ne!(Key::new().apply(Program { seed: 2, ..script(source) }).unwrap(), eval(source));
     }
 

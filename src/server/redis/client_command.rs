@@ -159,7 +159,7 @@ impl Session<'_> {
                 }
                 Ok(Reply::OK)
             }
-            ("info", []) => Ok(Reply::Verbatim(describe(self.client, now).into())),
+            ("info", []) => Ok(Reply::text(describe(self.client, now))),
             ("list", conditions) => self.list(&Filter::parse(conditions, false)?).await,
             ("kill", [address]) => match self.kill(&Filter { address: Some(address.clone()), ..Filter::default() }) {
                 0 => Err(Failure::invalid("No such client")),
@@ -185,7 +185,7 @@ impl Session<'_> {
         let visible = here
             .chain(elsewhere.map(|other| (false, other)))
             .filter(|(is_own, other)| *is_own || caller.can_see(&other.bucket));
-        Ok(Reply::Verbatim(visible.map(|(_, client)| client.description).collect::<String>().into()))
+        Ok(Reply::text(visible.map(|(_, client)| client.description).collect::<String>()))
     }
 
     fn kill(&self, filter: &Filter) -> usize {

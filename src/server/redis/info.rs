@@ -52,7 +52,7 @@ impl Session<'_> {
             };
             text.push(format!("# {name}\n{fields}"));
         }
-        Ok(Reply::Verbatim(text.join("\n").replace('\n', "\r\n").into()))
+        Ok(Reply::text(text.join("\n").replace('\n', "\r\n")))
     }
 
     fn section(&self, name: &str) -> String {

@@ -95,6 +95,26 @@ async fn one_command_adds_several_times_max_value_to_a_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn xinfo_reads_only_the_pending_entries_that_it_shows() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(1, |_| {}).await;
+    let mut client = connect(&nodes[0]).await;
+    client.expect(&[("XGROUP CREATE s g 0 MKSTREAM", "OK")]).await;
+    // Each pending entry stores its consumer's name, so the list exceeds the pages that one request may read.
+    let deliver = "for _ = 1, 250 do redis.call('XADD', 's', '0-*', 'f', 'v') end \
+                   return #redis.call('XREADGROUP', 'GROUP', 'g', ('c'):rep(4000), 'STREAMS', 's', '>')";
+    for _ in 0..40 {
+        client.expect(&[(&format!("EVAL \"{deliver}\" 1 s"), "1")]).await;
+    }
+    client.expect(&[("XCLAIM s g late 0 0-2 0-9999 JUSTID", "[0-2, 0-9999]")]).await;
+    let info = client.call("XINFO STREAM s FULL COUNT 2").await;
+    let (_, consumers) = info.split_once("consumers").expect(&info);
+    let ids: Vec<_> = consumers.split(['[', ',']).filter(|word| word.starts_with("0-")).collect();
+    assert_eq!(ids, ["0-1", "0-3", "0-2", "0-9999"]);
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn group_drains_a_full_stream_in_a_cache() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(3, |_| {}).await;

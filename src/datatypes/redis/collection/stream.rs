@@ -447,6 +447,52 @@ impl Stream {
         })
     }
 
+    /// Returns the first `count` pending entries of each consumer. It reads an entry at most once, and only within the
+    /// spans of the consumers that still lack some.
+    pub(in crate::datatypes::redis) fn first_pending_by_consumer(
+        &self,
+        group: &[u8],
+        count: usize,
+    ) -> BTreeMap<Bytes, Vec<(StreamId, Pending)>> {
+        let mut searches = Vec::new();
+        for (name, consumer) in self.consumers(group).filter(|(_, consumer)| consumer.pending > 0) {
+            let spans = self.consumer_with_spans(group, &name).unwrap_or_default().1;
+            let wanted = count.min(consumer.pending as usize);
+            searches.extend(spans.within(0, u128::MAX).map(|span| (span, name.clone(), wanted)));
+        }
+        searches.sort_unstable();
+        let mut found = BTreeMap::<Bytes, Vec<_>>::new();
+        let mut next_position = 0;
+        // Passing the items of a missing page requests it. This at most doubles the entries that are loaded.
+        let mut read_ahead = 0_usize;
+        for ((first, last), name, wanted) in searches {
+            let mut lacking = wanted.saturating_sub(found.get(&name).map_or(0, Vec::len));
+            if lacking == 0 {
+                continue;
+            }
+            let positions = self.pending_positions(group, StreamId(first), StreamId(last));
+            next_position = positions.start.max(next_position);
+            for item in self.range(next_position..positions.end.max(next_position)) {
+                next_position += 1;
+                if item.key.is_empty() {
+                    read_ahead = read_ahead.saturating_sub(1);
+                } else {
+                    read_ahead += 1;
+                    let (id, pending) = Pending::of(item);
+                    lacking -= usize::from(pending.consumer == name);
+                    let own = found.entry(pending.consumer.clone()).or_default();
+                    if own.len() < count {
+                        own.push((id, pending));
+                    }
+                }
+                if lacking == 0 || read_ahead == 0 {
+                    break;
+                }
+            }
+        }
+        found
+    }
+
     /// Removes a consumer with its pending entries, and returns their number.
     pub(in crate::datatypes::redis) fn delete_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
         let count = self.consumer(group, name).map_or(0, |consumer| consumer.pending as usize);

@@ -24,7 +24,9 @@ pub(super) fn hmset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 fn insert_pairs(slot: &mut Slot<'_>, args: &[Bytes], command: &'static str) -> Outcome<usize> {
     let (pairs, []) = args.as_chunks() else { return Err(CommandError::Arity(command)) };
     let hash = slot.edit::<Hash>()?;
-    Ok(pairs.iter().filter(|[field, value]| hash.set(field, value)).count())
+    let added = pairs.iter().filter(|[field, value]| hash.set(field, value)).count();
+    slot.touch();
+    Ok(added)
 }
 
 pub(super) fn hsetnx(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -43,6 +45,7 @@ pub(super) fn hincrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let old = old.ok_or(CommandError::HashNotAnInteger)?;
     let sum = old.checked_add(amount).ok_or(CommandError::Overflow)?;
     hash.set(&args[0], sum.to_string().as_bytes());
+    slot.touch();
     Ok(Reply::Integer(sum))
 }
 
@@ -55,6 +58,7 @@ pub(super) fn hincrbyfloat(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     parse_double(old).ok_or(CommandError::Invalid("hash value is not a float"))?;
     let sum = Bytes::from(add_decimals(old, &args[1])?);
     hash.set(&args[0], &sum);
+    slot.touch();
     Ok(Reply::Bulk(sum))
 }
 

@@ -77,6 +77,7 @@ pub(super) fn lset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     }
     let index = position(list, &args[0])?.ok_or(CommandError::Invalid("index out of range"))?;
     list.set(index, &args[1]);
+    slot.touch();
     Ok(Reply::OK)
 }
 
@@ -97,6 +98,7 @@ pub(super) fn ltrim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let kept = index_range(start, stop, list.len());
     list.remove(kept.end..list.len());
     list.remove(0..kept.start);
+    slot.touch();
     Ok(Reply::OK)
 }
 

@@ -13,6 +13,8 @@ use crate::datatypes::redis::reply::Reply;
 const MAX_DEPTH: usize = 32;
 /// Number of steps that converting one value takes.
 const STEPS_PER_VALUE: usize = 10;
+/// Number of steps that looking for one special field of a table takes.
+const STEPS_PER_FIELD: usize = 7;
 
 /// Converts the arguments of `redis.call`.
 pub(super) fn to_arguments(args: &Table, count: usize, meter: &Meter) -> mlua::Result<Outcome<Vec<Bytes>>> {
@@ -59,7 +61,9 @@ fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
         Reply::Status(text) => record("ok", text),
         Reply::Error(text) => record("err", text),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-        Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Encoded(bytes) => string(bytes),
+        Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) | Reply::BigNumber(bytes) | Reply::Encoded(bytes) => {
+            string(bytes)
+        }
         Reply::Double(number) => string(format_double(*number).as_bytes()),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => array(&mut items.iter(), items.len()),
@@ -108,8 +112,8 @@ impl ReplyBuilder<'_> {
     }
 
     fn build_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
-        for field in ["err", "ok", "double", "map", "set"] {
-            self.meter.spend(STEPS_PER_VALUE)?;
+        for field in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
+            self.meter.spend(STEPS_PER_FIELD)?;
             return Ok(match (field, table.raw_get(field)?) {
                 ("err" | "ok", Value::String(text)) => {
                     self.reserve(text.as_bytes().len())?;
@@ -118,6 +122,18 @@ impl ReplyBuilder<'_> {
                 }
                 ("double", Value::Integer(number)) => Reply::Double(number as f64),
                 ("double", Value::Number(number)) => Reply::Double(number),
+                ("big_number", Value::String(digits)) => {
+                    self.reserve(digits.as_bytes().len())?;
+                    let on_one_line = |byte: &u8| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte };
+                    Reply::BigNumber(digits.as_bytes().iter().map(on_one_line).collect())
+                }
+                ("verbatim_string", Value::Table(fields)) => {
+                    let Value::String(format) = fields.raw_get("format")? else { continue };
+                    let Value::String(text) = fields.raw_get("string")? else { continue };
+                    self.reserve(text.as_bytes().len())?;
+                    let format = std::array::from_fn(|index| format.as_bytes().get(index).copied().unwrap_or(b' '));
+                    Reply::Verbatim(format, Bytes::copy_from_slice(&text.as_bytes()))
+                }
                 ("map", Value::Table(map)) => Reply::Map(self.build_pairs(&map, depth)?),
                 ("set", Value::Table(set)) => {
                     Reply::Set(self.build_pairs(&set, depth)?.into_iter().map(|(member, _)| member).collect())

@@ -67,11 +67,23 @@ end
 
 -- Values
 
--- An address would differ between runs.
+-- An address would differ between runs, so each script numbers the values that it converts.
+local format = string.format
+local numbering
+
+local function number_of(value)
+  numbering = numbering or setmetatable({ last = 0 }, { __mode = "k" })
+  if not numbering[value] then
+    numbering.last = numbering.last + 1
+    numbering[value] = numbering.last
+  end
+  return numbering[value]
+end
+
 function tostring(value)
   local kind, meta = type(value), getmetatable(value)
   if kind == "function" or (kind == "table" and not (type(meta) == "table" and rawget(meta, "__tostring"))) then
-    return kind
+    return format("%s: 0x%012x", kind, number_of(value))
   end
   return raw_tostring(value)
 end
@@ -330,6 +342,7 @@ for _, shared in ipairs { G, getmetatable(G), string, getmetatable(""), table, m
 
 local function launch(main, own_call, keys, arguments)
   call = own_call
+  numbering = nil
   rawset(G, "KEYS", keys)
   rawset(G, "ARGV", arguments)
   local ok, result = raw_xpcall(main, host.locate)

@@ -27,10 +27,24 @@ const PATTERN_SCRIPT: &str = "
         try(string.gsub, s, p, r), try(string.gsub, s, p, r, n), try(string.gsub, s, p, {a = 1, b = false}),
         try(string.gsub, s, p, function(a, b) return b and a .. b end)}";
 
+/// Commands that create the key `w`, each with transactions that leave it the same. Only some abort a `WATCH`.
+const WRITES_WITHOUT_EFFECT: &[(&str, &[&str])] = &[
+    ("HSET w f 1", &["HSET w f 1", "HMSET w f 1", "HSETNX w f 1", "HINCRBY w f 0", "HINCRBYFLOAT w f 0", "HDEL w g"]),
+    ("RPUSH w a", &["LSET w 0 a", "LSET w 1 a", "LTRIM w 0 -1", "LREM w 0 b", "RPOPLPUSH w w", "RPUSH w b;RPOP w"]),
+    ("SADD w a", &["SADD w a", "SREM w b", "SMOVE w w a", "SUNIONSTORE w w", "SADD w b;SREM w b", "DEL w;SADD w a"]),
+    ("ZADD w 1 a", &["ZADD w 1 a", "ZINCRBY w 0 a", "ZREM w b", "ZUNIONSTORE w 1 w", "ZADD w 2 a;ZADD w 1 a"]),
+    ("XADD w 1 f v", &["XTRIM w MAXLEN 5", "XDEL w 2"]),
+    ("SET w 1", &["SET w 1", "SETNX w 1", "INCRBY w 0", "PERSIST w", "EXPIRE w 100;PERSIST w", "HSET w f 1"]),
+];
+
 /// Scripts whose replies, including errors, must be equal.
 const SCRIPTS: &[&str] = &[
     "return {1, 2.9, -2.9, 'a', true, false, {ok = 'fine'}, {err = 'MY error'}, {{}}, nil, 3}",
     "return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}, KEYS, ARGV, #KEYS}",
+    r"return {{big_number = '123456789012345678901234567890'}, {big_number = '1\r\n2'}, {big_number = 1}}",
+    "return {{verbatim_string = {format = 'md', string = 'a'}}, {verbatim_string = {string = 'a'}}}",
+    "local a, b = {}, {} return {tostring(a) == tostring(b), tostring(a) == tostring(a), \
+     tostring(type) == tostring(next), tostring(a):match('^(table: 0x)%x+$')}",
     "return {redis.status_reply('A B'), redis.error_reply('A B'), redis.error_reply('A'), redis.error_reply('-A B')}",
     "return {redis.sha1hex(''), redis.sha1hex(1), redis.call('PING'), redis.call('ECHO', 0.1), #redis.call('TIME')}",
     "redis.replicate_commands() redis.log(redis.LOG_DEBUG, 'x')",
@@ -122,6 +136,19 @@ fn on_key(name: &str, key: &Text, rest: &[Text]) -> Vec<Text> {
     [&[name.into(), key.clone()], rest].concat()
 }
 
+pub(super) fn watch_writes_without_effect(quorate: &str, redis: &str) {
+    let mut pair = Pair::open(quorate, redis, "WATCH".to_owned());
+    for (create, transactions) in WRITES_WITHOUT_EFFECT {
+        for transaction in *transactions {
+            let calls: String =
+                transaction.split(';').map(|call| format!("redis.pcall('{}')", call.replace(' ', "','"))).collect();
+            for command in ["DEL w", create, "WATCH w", &format!("EVAL {calls} 1 w"), "MULTI", "EXEC", "DEL w"] {
+                pair.same(&words(command));
+            }
+        }
+    }
+}
+
 /// Runs `count` random requests and the fixed scripts. Returns the names of the commands that succeeded.
 pub(super) fn run(
     quorate: &str,
@@ -130,9 +157,7 @@ pub(super) fn run(
     (seed, is_wide): (u64, bool),
     count: usize,
 ) -> BTreeSet<Text> {
-    let [quorate, redis] = [quorate, redis].map(|address| Connection::open(address).unwrap());
-    let label = format!("QUORATE_SEED={seed}, RESP{protocol}");
-    let mut pair = Pair { quorate, redis, label, recent: VecDeque::new(), succeeded: BTreeSet::new() };
+    let mut pair = Pair::open(quorate, redis, format!("QUORATE_SEED={seed}, RESP{protocol}"));
     assert!(!pair.both(&words(&format!("HELLO {protocol}"))).0.is_error());
     pair.both(&words("DEL string hash list set zset lex"));
     let mut generator = Generator::new(seed, is_wide);
@@ -193,6 +218,11 @@ fn in_order(args: &[Text], reply: Frame) -> Frame {
 }
 
 impl Pair {
+    fn open(quorate: &str, redis: &str, label: String) -> Self {
+        let [quorate, redis] = [quorate, redis].map(|address| Connection::open(address).unwrap());
+        Self { quorate, redis, label, recent: VecDeque::new(), succeeded: BTreeSet::new() }
+    }
+
     pub(super) fn both(&mut self, args: &[Text]) -> (Frame, Frame) {
         self.record(args);
         (self.quorate.call(args), self.redis.call(args))

@@ -101,3 +101,13 @@ async fn collections_in_small_pages_reply_as_redis_does() {
 async fn cache_bucket_replies_as_redis_does() {
     replies_agree(serde_json::json!({"role": "cache", "ttl": "1h"}), 1000).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_without_effect_abort_a_watch_as_in_redis() {
+    let _cpu = cpu::shared().await;
+    let Some(redis) = Redis::start() else { return };
+    let nodes = cluster(1, |_| {}).await;
+    let ours = nodes[0].redis_addr().unwrap().to_string();
+    let theirs = redis.address.clone();
+    tokio::task::spawn_blocking(move || compare::watch_writes_without_effect(&ours, &theirs)).await.unwrap();
+}

@@ -68,6 +68,7 @@ fn add(slot: &mut Slot<'_>, args: &[Bytes], mut options: AddOptions) -> Outcome 
     let pairs = options.parse(args)?;
     let set = slot.edit::<SortedSet>()?;
     let (mut counted, mut last_score) = (0, None);
+    let mut has_changed = false;
     for (score, member) in pairs {
         let old = set.score(member);
         if (options.nx && old.is_some()) || (options.xx && old.is_none()) {
@@ -82,9 +83,13 @@ fn add(slot: &mut Slot<'_>, args: &[Bytes], mut options: AddOptions) -> Outcome 
         }
         if old != Some(new) {
             set.add(member, new);
+            has_changed = true;
         }
         counted += usize::from(old.is_none_or(|old| options.counts_changes && old != new));
         last_score = Some(new);
+    }
+    if has_changed {
+        slot.touch();
     }
     Ok(if options.increments { score_or_null(last_score) } else { Reply::count(counted) })
 }

@@ -11,6 +11,8 @@ use crate::datatypes::redis::slot::{Limit, Slot};
 
 /// Number of entries in each list of `XINFO STREAM FULL`, unless it has a `COUNT`.
 const DEFAULT_COUNT: usize = 10;
+/// Least size that a group, a consumer or a pending entry adds to its reply.
+const MIN_ROW_BYTES: usize = 32;
 
 type Fields = Vec<(&'static str, Reply)>;
 
@@ -83,45 +85,41 @@ fn group_summary(stream: &Stream, (name, group): (Bytes, Group)) -> Reply {
     Reply::fields(first.into_iter().chain(progress(stream, group)))
 }
 
-fn in_full(stream: &Stream, count: usize, limit: Limit) -> Outcome {
+fn in_full(stream: &Stream, count: usize, mut limit: Limit) -> Outcome {
     let all = stream.entries();
-    limit.check_count(2 * all.start)?;
+    limit.deduct(stream.groups().len() * MIN_ROW_BYTES)?;
     let entries = limit.items(stream, all.start..all.start + all.len().min(count))?.map(entry_reply).collect();
-    let groups = stream.groups().map(|group| group_in_full(stream, group, count)).collect();
+    let groups =
+        stream.groups().map(|group| group_in_full(stream, group, count, &mut limit)).collect::<Outcome<_>>()?;
     let rest = [("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))];
     Ok(Reply::fields(stream_fields(stream).into_iter().chain(rest)))
 }
 
-fn group_in_full(stream: &Stream, (name, group): (Bytes, Group), count: usize) -> Reply {
-    let (mut listed, mut by_consumer) = (Vec::new(), std::collections::BTreeMap::<_, Vec<_>>::new());
-    for (id, Pending { consumer, delivered_at, deliveries }) in stream.pending(&name, ALL_IDS) {
-        let (time, deliveries) = (number_reply(delivered_at), number_reply(deliveries));
-        if listed.len() < count {
-            listed.push(Reply::Array(vec![
-                id_reply(id),
-                Reply::Bulk(consumer.clone()),
-                time.clone(),
-                deliveries.clone(),
-            ]));
-        }
-        let own = by_consumer.entry(consumer).or_default();
-        if own.len() < count {
-            own.push(Reply::Array(vec![id_reply(id), time, deliveries]));
-        }
+fn group_in_full(stream: &Stream, (name, group): (Bytes, Group), count: usize, limit: &mut Limit) -> Outcome {
+    let listed = stream.pending(&name, ALL_IDS).take(count);
+    limit.deduct((listed.len() + stream.consumers(&name).len()) * MIN_ROW_BYTES)?;
+    for (_, consumer) in stream.consumers(&name) {
+        limit.deduct(count.min(consumer.pending as usize).saturating_mul(MIN_ROW_BYTES))?;
     }
+    let listed = listed.map(|(id, Pending { consumer, delivered_at, deliveries })| {
+        Reply::Array(vec![id_reply(id), Reply::Bulk(consumer), number_reply(delivered_at), number_reply(deliveries)])
+    });
+    let mut by_consumer = stream.first_pending_by_consumer(&name, count);
     let describe = |(name, Consumer { seen_at, pending }): (Bytes, _)| {
-        let own = by_consumer.remove(&name).unwrap_or_default();
+        let own = by_consumer.remove(&name).into_iter().flatten().map(|(id, pending)| {
+            Reply::Array(vec![id_reply(id), number_reply(pending.delivered_at), number_reply(pending.deliveries)])
+        });
         Reply::fields([
             ("name", Reply::Bulk(name)),
             ("seen-time", number_reply(seen_at)),
             ("pel-count", number_reply(pending)),
-            ("pending", Reply::Array(own)),
+            ("pending", Reply::Array(own.collect())),
         ])
     };
     let rest = [
         ("pel-count", Reply::count(stream.pending(&name, ALL_IDS).len())),
-        ("pending", Reply::Array(listed)),
+        ("pending", Reply::Array(listed.collect())),
         ("consumers", Reply::Array(stream.consumers(&name).map(describe).collect())),
     ];
-    Reply::fields([("name", Reply::Bulk(name))].into_iter().chain(progress(stream, group)).chain(rest))
+    Ok(Reply::fields([("name", Reply::Bulk(name))].into_iter().chain(progress(stream, group)).chain(rest)))
 }
