@@ -81,3 +81,14 @@ async fn assert_rights(release: Release) {
         wait_for_refusal(api_request(&server, Method::GET, "kv/carts/anna").bearer_auth(secret.trim()), 429).await;
     }
 }
+
+#[test]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+fn release_without_expiry_refuses_a_file_with_an_expiring_token() {
+    let root = tempfile::tempdir().unwrap();
+    let create = "token create app --file tokens --admin --expires-in 1h";
+    run(Command::new(env!("CARGO_BIN_EXE_quorate")).args(create.split(' ')).current_dir(&root));
+    let mut list = Command::new(Release::V0_5_0.binary());
+    let output = list.args(["token", "list", "--file", "tokens"]).current_dir(&root).output().unwrap();
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("line 1"), "{output:?}");
+}

@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde_json::json;
 
 use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table, warn};
 use crate::cli::support::staged_file::StagedFile;
 use crate::kv::wire::to_base64;
+use crate::platform::env::Env;
+use crate::platform::security::expiry::Expiry;
 use crate::platform::security::file::{self, FileError};
 use crate::platform::security::tokens::{BucketPattern, Grant, Right, SECRET_PREFIX, Token, Tokens};
+use crate::protocol::types::parse;
 
 pub(super) const TOKEN: &str = "\
 Nodes read the file named by node.access.tokens_file. After a change, copy it to every node and send them SIGHUP.
@@ -28,7 +32,7 @@ Prints the token once; the file keeps only its hash. BUCKET is a name, a prefix 
 implies another, and `quorate put` needs both read and write.
 
 Examples:
-  quorate token create reports --file tokens --read 'eu.*' > reports.token
+  quorate token create reports --file tokens --read 'eu.*' --expires-in 90d > reports.token
   quorate token create ops --file tokens --admin --manage '*' > ops.token";
 
 const LIMIT: &str = "\
@@ -68,6 +72,9 @@ enum TokenCommand {
         /// Limit the token's requests per second, over all nodes.
         #[arg(long, value_name = "RATE")]
         max_rate: Option<NonZeroU64>,
+        /// Make the token expire after this time, such as 12h or 90d. Default: never.
+        #[arg(long, value_name = "TIME", value_parser = parse::duration)]
+        expires_in: Option<Duration>,
     },
     /// Change a token's rate limit.
     #[command(after_help = LIMIT)]
@@ -149,14 +156,30 @@ impl Rights {
 
 pub(super) fn token(args: TokenArgs) -> Result<(), Failure> {
     match args.command {
-        TokenCommand::Create { name, file, rights, max_rate } => create(&file, &name, rights.into_grants(), max_rate),
+        TokenCommand::Create { name, file, rights, max_rate, expires_in } => {
+            create(&file, &name, rights.into_grants(), max_rate, expires_in.map(expiry_after).transpose()?)
+        }
         TokenCommand::Limit { name, max_rate, file } => limit(&file, &name, NonZeroU64::new(max_rate)),
         TokenCommand::List { file, output } => list(&file.read()?.1, output),
         TokenCommand::Revoke { name, file } => revoke(&file, &name),
     }
 }
 
-fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>, max_rate: Option<NonZeroU64>) -> Result<(), Failure> {
+fn expiry_after(lifetime: Duration) -> Result<Expiry, Failure> {
+    let end = Env::real().clock.wall() + lifetime;
+    Expiry::from_unix_seconds(end.0.div_ceil(1000)).filter(|_| lifetime.as_secs() > 0).ok_or_else(|| {
+        let text = "--expires-in must be at least 1s, and end by the year 9999";
+        Failure::new(Exit::Usage, text, "leave it out for a token that never expires")
+    })
+}
+
+fn create(
+    file: &TokenFile,
+    name: &str,
+    grants: BTreeSet<Grant>,
+    max_rate: Option<NonZeroU64>,
+    expiry: Option<Expiry>,
+) -> Result<(), Failure> {
     if grants.is_empty() {
         return Err(Failure::new(
             Exit::Usage,
@@ -167,7 +190,8 @@ fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>, max_rate: Optio
     let secret = generate_secret()?;
     let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
         .map_err(|error| Failure::new(Exit::Usage, error.to_string(), "use a name such as `shop`"))?
-        .with_max_rate(max_rate);
+        .with_max_rate(max_rate)
+        .with_expiry(expiry);
     let staged = StagedFile::create(&file.path, FILE_MODE)?;
     let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
     if tokens.iter().any(|token| token.name == name) {
@@ -178,6 +202,9 @@ fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>, max_rate: Optio
     print(format!("{secret}\n").as_bytes())?;
     staged.commit(&format!("{text}{token}\n"))?;
     note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
+    if let Some(expiry) = expiry {
+        note(&format!("it expires at {expiry}; nodes older than 0.6.0 refuse a file with such a token"));
+    }
     Ok(())
 }
 
@@ -191,19 +218,37 @@ fn generate_secret() -> Result<String, Failure> {
 fn list(tokens: &Tokens, output: Option<Format>) -> Result<(), Failure> {
     let mut all: Vec<&Token> = tokens.iter().collect();
     all.sort_by_key(|token| &token.name);
+    all.iter().copied().for_each(warn_of_expiry);
     let rights = |token: &Token| token.grants.iter().map(Grant::to_string).collect::<Vec<_>>();
     if output == Some(Format::Json) {
-        let document = |token: &Token| match token.max_rate {
-            None => json!({ "name": token.name, "rights": rights(token) }),
-            Some(rate) => json!({ "name": token.name, "rights": rights(token), "max_rate": rate }),
+        let document = |token: &Token| {
+            let mut document = json!({ "name": token.name, "rights": rights(token) });
+            if let Some(rate) = token.max_rate {
+                document["max_rate"] = json!(rate);
+            }
+            if let Some(expiry) = token.expiry {
+                document["expires_at"] = json!(expiry.to_string());
+            }
+            document
         };
         return print(&json(&all.into_iter().map(document).collect::<Vec<_>>())?);
     }
     let row = |token: &Token| {
         let rate = token.max_rate.map(|rate| format!(" max_rate={rate}")).unwrap_or_default();
-        vec![Cell::new(&token.name), Cell::new(rights(token).join(" ") + &rate)]
+        let expiry = token.expiry.map(|expiry| format!(" expires={expiry}")).unwrap_or_default();
+        vec![Cell::new(&token.name), Cell::new(rights(token).join(" ") + &rate + &expiry)]
     };
     print(table(&["NAME", "RIGHTS"], all.into_iter().map(row).collect(), OutputStyle::stdout()).as_bytes())
+}
+
+fn warn_of_expiry(token: &Token) {
+    let Some(expiry) = token.expiry else { return };
+    let now = Env::real().clock.wall();
+    if expiry.has_passed(now) {
+        warn("warning:", &format!("token {} expired at {expiry}", token.name));
+    } else if expiry.is_near(now) {
+        warn("warning:", &format!("token {} expires at {expiry}", token.name));
+    }
 }
 
 fn limit(file: &TokenFile, name: &str, max_rate: Option<NonZeroU64>) -> Result<(), Failure> {

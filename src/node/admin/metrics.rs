@@ -66,6 +66,8 @@ fn update_security_metrics(node: &NodeState) {
     metrics.tls_expiry.set(expiry);
     metrics.tls_required.set(policy.requires_tls().into());
     metrics.tokens_checksum.set(policy.tokens_checksum().into());
+    let expiries = policy.tokens.iter().flat_map(|tokens| tokens.next_expiries(node.env.clock.wall()));
+    node.metrics.token_expiry.set(expiries.map(|(expiry, name)| (name, expiry.unix_seconds())));
     set_counter(&metrics.handshake_failures, node.security.handshake_failures.get());
 }
 

@@ -31,6 +31,7 @@ pub(super) async fn run(services: Arc<NodeServices>) {
         node.cache.maintain();
         node.watches.maintain();
         node.usage.maintain();
+        node.security.policy().warn_of_expiring_tokens(now, || node.env.clock.wall());
         node.security.log_suppressed(node.env.clock.now());
         node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
     }

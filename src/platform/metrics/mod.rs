@@ -44,6 +44,7 @@ mod security;
 mod staleness;
 mod store;
 mod text;
+mod token_expiry;
 mod transactions;
 mod upkeep;
 mod watch;
@@ -96,6 +97,7 @@ pub struct Metrics {
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
+    pub(crate) token_expiry: token_expiry::TokenExpiryMetrics,
     pub(crate) fleet: fleet::FleetMetrics,
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
@@ -143,6 +145,7 @@ impl Metrics {
             backups: backups::BackupMetrics::new(at),
             changes: changes::ChangeMetrics::new(at),
             degradation: degradation::DegradationMetrics::new(at),
+            token_expiry: token_expiry::TokenExpiryMetrics::new(at),
             fleet: fleet::FleetMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
             transactions: transactions::TransactionMetrics::new(at),

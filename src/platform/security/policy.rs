@@ -1,6 +1,8 @@
 //! The certificates, tokens and origins that a running node enforces.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use prometheus_client::metrics::counter::Counter;
@@ -13,10 +15,11 @@ use super::options::{AccessOptions, TlsMode, TlsOptions};
 use super::tls::identity::Identity;
 use super::tokens::Tokens;
 use crate::protocol::pacing::LogLimiter;
-use crate::protocol::types::Mono;
+use crate::protocol::types::{Mono, Wall};
 
 /// Log target of audit lines.
 pub(crate) const AUDIT: &str = "quorate::audit";
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 const TOKENS_FILE: &str = "node.access.tokens_file";
 
 /// The validated contents of the security settings and their files.
@@ -28,6 +31,8 @@ pub(crate) struct Policy {
     pub(crate) tls_mode: Option<TlsMode>,
     pub(crate) tokens: Option<Tokens>,
     pub(crate) origins: Vec<String>,
+    /// The [`Mono`] time at which the expiring tokens are logged next.
+    next_expiry_warning: AtomicU64,
 }
 
 impl Policy {
@@ -48,6 +53,7 @@ impl Policy {
             tls_mode: tls.is_enabled().then_some(tls.mode),
             tokens: tokens.map_err(|error| InvalidSetting::new(TOKENS_FILE, error))?,
             origins: access.origins()?,
+            next_expiry_warning: AtomicU64::default(),
         })
     }
 
@@ -58,6 +64,19 @@ impl Policy {
     /// Returns the checksum of the tokens, or 0 without a token file.
     pub(crate) fn tokens_checksum(&self) -> u32 {
         self.tokens.as_ref().map_or(0, Tokens::checksum)
+    }
+
+    /// Logs the tokens that expire soon, on the first call and then once a day.
+    pub(crate) fn warn_of_expiring_tokens(&self, now: Mono, wall: impl FnOnce() -> Wall) {
+        let Some(tokens) = &self.tokens else { return };
+        if now.0 < self.next_expiry_warning.load(Ordering::Relaxed) {
+            return;
+        }
+        self.next_expiry_warning.store((now + EXPIRY_WARNING_INTERVAL).0, Ordering::Relaxed);
+        let wall = wall();
+        for (expiry, token) in tokens.next_expiries(wall).filter(|(expiry, _)| expiry.is_near(wall)) {
+            warn!(token, expires_at = %expiry, "a token expires soon; give its clients a new one");
+        }
     }
 
     /// Rejects a reload that turns protection off, so that a truncated configuration file cannot open up a node.

@@ -1,8 +1,10 @@
 //! Bearer tokens and their rights. The token file has one line per token, and `#` starts a comment:
 //!
 //! ```text
-//! shop blake3:9f2c... read:carts read:eu.* write:carts max_rate=500
+//! shop blake3:9f2c... read:carts read:eu.* write:carts max_rate=500 expires=2030-01-31T12:00:00Z
 //! ```
+//!
+//! An unknown word makes the file invalid, so a release that cannot enforce a restriction never accepts the token.
 //!
 //! Secrets are 256 random bits, so a fast, unsalted hash protects them, and a lookup's timing reveals nothing useful.
 
@@ -15,13 +17,17 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use super::expiry::Expiry;
 use super::file::{self, FileError};
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, Wall};
 
 /// Start of every generated secret, which lets secret scanners recognise it.
 pub(crate) const SECRET_PREFIX: &str = "qrt_";
 const HASH_PREFIX: &str = "blake3:";
-const RATE_PREFIX: &str = "max_rate=";
+const RATE: &str = "max_rate";
+const EXPIRES: &str = "expires";
+/// Maximum number of tokens whose expiry a node reports in its log and metrics.
+const MAX_REPORTED_EXPIRIES: usize = 100;
 const MAX_NAME_BYTES: usize = 64;
 
 /// A right on a bucket. No right implies another.
@@ -110,8 +116,10 @@ pub(crate) enum TokenError {
     Right,
     #[error("expected a bucket name, a prefix such as eu.*, or * for all buckets")]
     Pattern,
-    #[error("expected one {RATE_PREFIX}NUMBER, with at least 1 request per second")]
+    #[error("expected one {RATE}=NUMBER, with at least 1 request per second")]
     Rate,
+    #[error("expected one {EXPIRES}=TIME in UTC, such as {EXPIRES}=2030-01-31T12:00:00Z")]
+    Expiry,
     #[error("an earlier line has the same name or hash")]
     Duplicate,
 }
@@ -129,17 +137,24 @@ pub(crate) struct Token {
     pub(crate) grants: BTreeSet<Grant>,
     /// Maximum requests per second, over all nodes.
     pub(crate) max_rate: Option<NonZeroU64>,
+    pub(crate) expiry: Option<Expiry>,
 }
 
 impl Token {
     pub(crate) fn new(name: &str, hash: blake3::Hash, grants: BTreeSet<Grant>) -> Result<Self, TokenError> {
         let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
         let valid = plain && (1..=MAX_NAME_BYTES).contains(&name.len());
-        valid.then(|| Self { name: name.to_owned(), hash, grants, max_rate: None }).ok_or(TokenError::Name)
+        valid
+            .then(|| Self { name: name.to_owned(), hash, grants, max_rate: None, expiry: None })
+            .ok_or(TokenError::Name)
     }
 
     pub(crate) fn with_max_rate(self, max_rate: Option<NonZeroU64>) -> Self {
         Self { max_rate, ..self }
+    }
+
+    pub(crate) fn with_expiry(self, expiry: Option<Expiry>) -> Self {
+        Self { expiry, ..self }
     }
 
     /// Parses a line of the token file. Returns `None` for a blank line or a comment.
@@ -148,15 +163,11 @@ impl Token {
         let Some(name) = words.next() else { return Ok(None) };
         let hash = words.next().and_then(|word| word.strip_prefix(HASH_PREFIX)?.parse().ok());
         let hash = hash.ok_or(TokenError::Hash)?;
-        let is_rate = |word: &&str| word.get(..8).is_some_and(|start| start.eq_ignore_ascii_case(&RATE_PREFIX[..8]));
-        let (rates, grants): (Vec<&str>, Vec<&str>) = words.partition(is_rate);
-        let max_rate = match rates[..] {
-            [] => None,
-            [rate] => Some(rate[8..].strip_prefix('=').and_then(|rate| rate.parse().ok()).ok_or(TokenError::Rate)?),
-            _ => return Err(TokenError::Rate),
-        };
-        let grants = grants.into_iter().map(str::parse).collect::<Result<_, _>>()?;
-        Ok(Some(Self::new(name, hash, grants)?.with_max_rate(max_rate)))
+        let mut words: Vec<&str> = words.collect();
+        let max_rate = take_option(&mut words, RATE, |rate| rate.parse().ok(), TokenError::Rate)?;
+        let expiry = take_option(&mut words, EXPIRES, Expiry::parse, TokenError::Expiry)?;
+        let grants = words.into_iter().map(str::parse).collect::<Result<_, _>>()?;
+        Ok(Some(Self::new(name, hash, grants)?.with_max_rate(max_rate).with_expiry(expiry)))
     }
 
     pub(crate) fn allows(&self, right: Right, bucket: &str) -> bool {
@@ -166,12 +177,37 @@ impl Token {
     }
 }
 
+/// Removes the word `NAME=VALUE` and parses its value. Fails with `error` if it is malformed or repeated.
+fn take_option<T>(
+    words: &mut Vec<&str>,
+    name: &str,
+    parse: impl Fn(&str) -> Option<T>,
+    error: TokenError,
+) -> Result<Option<T>, TokenError> {
+    let has_name = |word: &mut &str| word.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name));
+    match words.extract_if(.., has_name).collect::<Vec<_>>()[..] {
+        [] => Ok(None),
+        [word] => word[name.len()..].strip_prefix('=').and_then(parse).map(Some).ok_or(error),
+        _ => Err(error),
+    }
+}
+
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {HASH_PREFIX}{}", self.name, self.hash)?;
         self.grants.iter().try_for_each(|grant| write!(f, " {grant}"))?;
-        self.max_rate.iter().try_for_each(|rate| write!(f, " {RATE_PREFIX}{rate}"))
+        self.max_rate.iter().try_for_each(|rate| write!(f, " {RATE}={rate}"))?;
+        self.expiry.iter().try_for_each(|expiry| write!(f, " {EXPIRES}={expiry}"))
     }
+}
+
+/// The reason why a secret is not accepted.
+#[derive(Debug, Error)]
+pub(crate) enum InvalidToken {
+    #[error("the token is missing, wrong or revoked")]
+    Unknown,
+    #[error("token {name} expired at {expiry}")]
+    Expired { name: String, expiry: Expiry },
 }
 
 /// The contents of a token file, indexed by hash.
@@ -194,9 +230,21 @@ impl Tokens {
         Ok(Self(tokens))
     }
 
-    /// Returns the token that has this secret.
-    pub(crate) fn find(&self, secret: &[u8]) -> Option<&Arc<Token>> {
-        self.0.get(blake3::hash(secret).as_bytes())
+    /// Returns the valid token that has this secret. It calls `now` only for a token with an expiry.
+    pub(crate) fn find(&self, secret: Option<&[u8]>, now: impl FnOnce() -> Wall) -> Result<&Arc<Token>, InvalidToken> {
+        let token =
+            secret.and_then(|secret| self.0.get(blake3::hash(secret).as_bytes())).ok_or(InvalidToken::Unknown)?;
+        match token.expiry.filter(|expiry| expiry.has_passed(now())) {
+            Some(expiry) => Err(InvalidToken::Expired { name: token.name.clone(), expiry }),
+            None => Ok(token),
+        }
+    }
+
+    /// Returns the next expiries in order, each with its token's name.
+    pub(crate) fn next_expiries(&self, now: Wall) -> impl Iterator<Item = (Expiry, &str)> {
+        let all = self.iter().filter_map(|token| Some((token.expiry?, token.name.as_str())));
+        let ahead: BTreeSet<_> = all.filter(|(expiry, _)| !expiry.has_passed(now)).collect();
+        ahead.into_iter().take(MAX_REPORTED_EXPIRIES)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Token> {
@@ -221,11 +269,12 @@ mod tests {
     #[test]
     fn rights_apply_to_exact_names_and_prefixes() {
         let tokens = Tokens::parse(&line("shop", "read:carts write:eu.* # manage:*")).unwrap();
-        let rights = |bucket| Right::ALL.map(|right| tokens.find(b"shop").unwrap().allows(right, bucket));
+        let rights =
+            |bucket| Right::ALL.map(|right| tokens.find(Some(b"shop"), Wall::default).unwrap().allows(right, bucket));
         assert_eq!(rights("carts"), [true, false, false]);
         assert_eq!(rights("eu.carts"), [false, true, false]);
         assert_eq!(["carts2", "Carts", "eu"].map(rights), [[false; 3]; 3]);
-        assert!(tokens.find(b"other").is_none());
+        assert!(tokens.find(Some(b"other"), Wall::default).is_err());
     }
 
     #[test]

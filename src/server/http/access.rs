@@ -9,6 +9,7 @@ use super::api::Api;
 use super::problem::Problem;
 use super::{AdminToken, browsers, codes};
 use crate::kv::{Error, ErrorCode};
+use crate::platform::security::tokens::InvalidToken;
 use crate::protocol::types::secret::without_bom;
 use crate::server::listener::access::{self, Denial, Request};
 
@@ -52,11 +53,12 @@ impl Request for HttpRequest<'_> {
 
     fn refusal(denial: Denial) -> Problem {
         let challenge = match denial {
-            Denial::UnknownToken => "Bearer realm=\"quorate\"",
+            Denial::Token(_) => "Bearer realm=\"quorate\"",
             Denial::WrongAdminToken => "Bearer realm=\"quorate admin\"",
             Denial::MissingRight { .. } => return Problem::new(codes::FORBIDDEN, denial.to_string()),
         };
-        let detail = format!("{denial}; send it as Authorization: Bearer <token>");
+        let wanted = if matches!(denial, Denial::Token(InvalidToken::Expired { .. })) { "a new one" } else { "it" };
+        let detail = format!("{denial}; send {wanted} as Authorization: Bearer <token>");
         Problem::from(Error::refused(ErrorCode::Unauthorized, detail)).header(header::WWW_AUTHENTICATE, challenge)
     }
 

@@ -12,7 +12,7 @@ use crate::platform::metrics::Metrics;
 use crate::platform::request::{Client, RequestContext};
 use crate::platform::security::Security;
 use crate::platform::security::policy::AUDIT;
-use crate::platform::security::tokens::{Grant, Right, Token};
+use crate::platform::security::tokens::{Grant, InvalidToken, Right, Token};
 use crate::protocol::types::Bucket;
 
 const MAX_LOGGED_PATH_BYTES: usize = 256;
@@ -38,8 +38,8 @@ pub(crate) trait Request {
 /// The reason why a caller is denied access.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Denial {
-    #[error("the token is missing, wrong or revoked")]
-    UnknownToken,
+    #[error(transparent)]
+    Token(InvalidToken),
     #[error("the admin token is missing or wrong")]
     WrongAdminToken,
     #[error("token {token} has no {right}")]
@@ -119,15 +119,15 @@ pub(crate) struct Caller<'a, R> {
 }
 
 impl<R: Request> Caller<'_, R> {
-    /// Identifies the caller by the secret that it sent. Call this for each request, so that revoking a token takes
-    /// effect on open connections. The caller becomes the client of the connection's [`RequestContext`].
+    /// Identifies the caller by the secret that it sent. Call this for each request, so that revocation and expiry
+    /// take effect on open connections. The caller becomes the client of the connection's [`RequestContext`].
     pub(crate) fn identify(self, secret: Option<&[u8]>, admin_token: Option<&AdminToken>) -> Result<Self, R::Refusal> {
         let is_admin = admin_token.map(|token| secret.is_some_and(|secret| token.matches(secret)));
         let principal = match (is_admin, &self.control.security.policy().tokens) {
             (Some(true), _) => Principal::AdminToken,
-            (_, Some(tokens)) => match secret.and_then(|secret| tokens.find(secret)) {
-                Some(token) => Principal::Token(Arc::clone(token)),
-                None => return Err(self.deny(R::refusal(Denial::UnknownToken))),
+            (_, Some(tokens)) => match tokens.find(secret, || self.control.clock.wall()) {
+                Ok(token) => Principal::Token(Arc::clone(token)),
+                Err(invalid) => return Err(self.deny(R::refusal(Denial::Token(invalid)))),
             },
             (Some(false), None) => return Err(self.deny(R::refusal(Denial::WrongAdminToken))),
             (None, None) => Principal::Anonymous,

@@ -40,7 +40,7 @@ impl Request for RedisRequest<'_> {
     fn refusal(denial: Denial) -> Refusal {
         Refusal(match denial {
             Denial::MissingRight { .. } => format!("NOPERM {denial}"),
-            Denial::UnknownToken | Denial::WrongAdminToken => format!("NOAUTH Authentication required: {denial}"),
+            Denial::Token(_) | Denial::WrongAdminToken => format!("NOAUTH Authentication required: {denial}"),
         })
     }
 
@@ -73,7 +73,7 @@ impl<'a> Session<'a> {
             .identify(secret, None)
     }
 
-    /// Checks the connection's token again, so that a revocation takes effect.
+    /// Checks the connection's token again, so that revocation and expiry take effect.
     pub(super) fn caller(&self, command: &'static str, bucket: &'a Bucket) -> Result<Caller<'a>, Refusal> {
         self.identify(command, bucket, self.secret.as_deref())
     }
@@ -138,8 +138,9 @@ impl<'a> Session<'a> {
             ));
         }
         let secret = without_bom(password);
-        self.identify("auth", self.bucket(), Some(secret))
-            .map_err(|_| Refusal("WRONGPASS invalid username-password pair: the token is wrong or revoked".into()))?;
+        self.identify("auth", self.bucket(), Some(secret)).map_err(|_| {
+            Refusal("WRONGPASS invalid username-password pair: the token is wrong, expired or revoked".into())
+        })?;
         self.secret = Some(Bytes::copy_from_slice(secret));
         self.client.details().secret.clone_from(&self.secret);
         Ok(Reply::OK)

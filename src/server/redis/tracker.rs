@@ -172,8 +172,8 @@ impl Tracker {
     fn may_stay(&self, Reader { client, prefixes, .. }: &Reader, bucket: &Bucket) -> bool {
         let security = self.node.security();
         let allows = |tokens: &Tokens| {
-            let token = client.details().secret.as_ref().and_then(|secret| tokens.find(secret));
-            token.is_some_and(|token| token.allows(Right::Read, bucket.as_str()))
+            let token = tokens.find(client.details().secret.as_deref(), || self.env.clock.wall());
+            token.is_ok_and(|token| token.allows(Right::Read, bucket.as_str()))
         };
         let may_stay = prefixes.is_empty() || security.policy().tokens.as_ref().is_none_or(allows);
         if !may_stay {

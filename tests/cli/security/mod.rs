@@ -3,6 +3,7 @@
 mod browsers;
 mod certificates;
 mod doctor;
+mod expiry;
 mod redis;
 mod rights;
 mod rollout;

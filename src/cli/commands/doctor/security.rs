@@ -1,16 +1,18 @@
-//! Security checks: exposed listeners, certificate expiry and token files that differ between members.
+//! Security checks: exposed listeners, expiring certificates and tokens, and token files that differ between members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
 use crate::cli::config::{Settings, host_port, is_loopback};
 use crate::cli::support::series::Series;
+use crate::platform::security::expiry::Expiry;
 use crate::platform::security::tls::error::format_time;
 use crate::protocol::types::Wall;
 
 /// Days of remaining validity below which a certificate gets a note, and below which it fails the check.
 const RENEW_DAYS: u64 = 30;
 const URGENT_DAYS: u64 = 7;
+const TOKEN_EXPIRY_METRIC: &str = "quorate_access_token_expiry_timestamp_seconds";
 const TOKENS_ADVICE: &str = "create tokens with `quorate token create`, and set node.access.tokens_file";
 const COPY_TOKENS_ADVICE: &str = "copy one node.access.tokens_file to every node, and send them SIGHUP";
 
@@ -63,17 +65,24 @@ pub(super) struct MemberSecurity {
     expiry: Option<u64>,
     requires_tls: bool,
     tokens_checksum: Option<u64>,
+    token_expiries: Vec<(Expiry, String)>,
 }
 
 impl MemberSecurity {
     pub(super) fn new(name: &str, client_address: Option<&str>, metrics: &Series) -> Self {
         let value = |name| metrics.sum(name, &[]).map(|value| value as u64).filter(|value| *value != 0);
+        let with_expiry = |token: String| {
+            let seconds = metrics.sum(TOKEN_EXPIRY_METRIC, &[("token", &token)])?;
+            Some((Expiry::from_unix_seconds(seconds as u64)?, token))
+        };
+        let tokens = metrics.label_values(TOKEN_EXPIRY_METRIC, "token");
         Self {
             name: name.to_owned(),
             exposed: client_address.is_some_and(is_exposed),
             expiry: value("quorate_tls_expiry_timestamp_seconds"),
             requires_tls: value("quorate_tls_required").is_some(),
             tokens_checksum: value("quorate_access_tokens_checksum"),
+            token_expiries: tokens.into_iter().filter_map(with_expiry).collect(),
         }
     }
 }
@@ -90,7 +99,15 @@ pub(super) fn check_members(members: &[&MemberSecurity], now: Wall) -> Vec<Findi
         }
     }
     findings.extend(check_tokens(members));
+    findings.extend(check_token_expiries(members, now));
     findings
+}
+
+fn check_token_expiries(members: &[&MemberSecurity], now: Wall) -> Vec<Finding> {
+    let expiries: BTreeSet<_> = members.iter().flat_map(|member| &member.token_expiries).collect();
+    let next = "give its clients a new token, then remove it with `quorate token revoke`";
+    let near = expiries.into_iter().filter(|(expiry, _)| expiry.is_near(now));
+    near.map(|(expiry, name)| Finding::note("tokens", format!("token {name} expires at {expiry}"), next)).collect()
 }
 
 fn check_expiry(member: &MemberSecurity, now: Wall) -> Option<Finding> {
