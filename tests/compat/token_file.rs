@@ -84,7 +84,7 @@ async fn assert_rights(release: Release) {
 
 #[test]
 #[ignore = "needs the released binary: scripts/test-upgrade"]
-fn release_without_expiry_refuses_a_file_with_an_expiring_token() {
+fn rolling_upgrade_from_0_5_0_cannot_ignore_the_expiry_of_a_token() {
     let root = tempfile::tempdir().unwrap();
     let create = "token create app --file tokens --admin --expires-in 1h";
     run(Command::new(env!("CARGO_BIN_EXE_quorate")).args(create.split(' ')).current_dir(&root));
