@@ -54,19 +54,18 @@ pub(crate) struct TreeId(pub(crate) u128);
 impl TreeId {
     /// The start of every head's key in a hidden bucket.
     pub(crate) const HEAD_PREFIX: &str = "head/";
-    const PAGE_PREFIX: &str = "page/";
 
     pub(crate) fn head(self, bucket: &Bucket) -> ObjectId {
         hidden_id(bucket, format!("{}{:032x}", Self::HEAD_PREFIX, self.0))
     }
 
     pub(crate) fn page(self, bucket: &Bucket, number: usize) -> ObjectId {
-        hidden_id(bucket, format!("{}{:032x}/{number:x}", Self::PAGE_PREFIX, self.0))
+        hidden_id(bucket, format!("{}{:032x}/{number:x}", Bucket::PAGE_PREFIX, self.0))
     }
 
     /// Returns whether a key of a hidden bucket is a head or a page.
     pub(crate) fn is_part(key: &Key) -> bool {
-        [Self::HEAD_PREFIX, Self::PAGE_PREFIX].iter().any(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
+        [Self::HEAD_PREFIX, Bucket::PAGE_PREFIX].iter().any(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
     }
 }
 

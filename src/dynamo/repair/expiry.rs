@@ -73,7 +73,7 @@ impl Expiry {
             }
             match next {
                 Some(next) => after = next,
-                None => return Ok(dropped),
+                None => return self.replica.deduct_expired(partition, |_| true).await.map(|()| dropped),
             }
         }
     }

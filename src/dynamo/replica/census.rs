@@ -6,6 +6,7 @@
 
 mod check;
 mod due;
+mod expired;
 mod recount;
 mod rows;
 mod sizes;
@@ -18,6 +19,7 @@ use tracing::{info, warn};
 pub(super) use self::check::audit_rows;
 use self::due::Due;
 pub(super) use self::due::{DueKey, DueKeys, Task};
+use self::expired::{Expired, Expiring};
 use self::rows::Table;
 pub(super) use self::rows::{LAST_RUN, ROWS, generation_prefix};
 pub(crate) use self::sizes::Size;
@@ -37,16 +39,18 @@ use crate::protocol::types::{Bucket, PartitionId, Wall};
 pub(super) struct Contribution {
     due: [Option<Due>; 3],
     size: Size,
+    expiring: Option<Expiring>,
 }
 
 impl Contribution {
     pub(super) fn of(stored: &[u8], object: &Object) -> Self {
-        Self { due: Due::of(object), size: Size::of(stored, object) }
+        let size = Size::of(stored, object);
+        Self { due: Due::of(object), size, expiring: Expiring::of(object, size) }
     }
 
     /// Adds the contribution of another object of the same bucket generation, unless that needs a row of its own.
     pub(super) fn absorb(&mut self, other: Self) -> bool {
-        let has_no_row = other.due.iter().all(Option::is_none);
+        let has_no_row = other.due.iter().all(Option::is_none) && other.expiring.is_none();
         if has_no_row {
             self.size.keys += other.size.keys;
             self.size.bytes += other.size.bytes;
@@ -63,6 +67,7 @@ struct Tally {
     /// Whether damage has left the Merkle leaves wrong.
     doubts_leaves: bool,
     sizes: BucketSizes,
+    expired: Expired,
     tombstones: Tombstones,
     /// Number of changes to objects since the node started.
     changes: u64,
@@ -134,6 +139,11 @@ impl Census {
         if Table::Due.all().scan(storage, Keyspace::Merkle).next().is_some() {
             census.tallies.iter().for_each(|tally| tally.lock().tombstones = Tombstones::unloaded());
         }
+        if Table::Expiring.all().scan(storage, Keyspace::Merkle).next().is_some() {
+            for mut tally in census.tallies.iter().map(Mutex::lock) {
+                tally.expired = Expired::unread(tally.sizes.prefixes());
+            }
+        }
         Ok(census)
     }
 
@@ -199,6 +209,9 @@ impl Changes<'_> {
                 self.batch.put(Keyspace::Merkle, row_of(new, Tombstones::add), Bytes::new());
             }
         }
+        if old.expiring != new.expiring {
+            self.replace_expiring(&mut tally.expired, stored, old.expiring, new.expiring);
+        }
         drop(tally);
         if old.size == new.size {
             return;
@@ -230,10 +243,12 @@ impl Changes<'_> {
 
     /// Removes the rows of some generations of one bucket, which have no keys left after this batch.
     pub(super) fn uncount_generations(&mut self, generations: &Span) {
-        self.delete_rows(Table::Sizes.span(generations));
-        self.delete_rows(Table::Due.span(generations));
+        for table in Table::BY_GENERATION {
+            self.delete_rows(table.span(generations));
+        }
         let Some(mut tally) = self.shard.census.tally(generations.partition) else { return };
         tally.sizes.remove(generations);
+        tally.expired.remove(generations);
         if tally.tombstones.has_bucket_of(&generations.after) && !(self.batch.is_empty() && self.ranges.is_empty()) {
             tally.tombstones = Tombstones::unloaded();
             self.shard.census.scan_needed.notify_one();
@@ -272,7 +287,7 @@ impl Replica {
     /// Calls `visit` with the size of each bucket in a partition. Returns whether all its keys are counted.
     pub(crate) fn visit_sizes(&self, partition: PartitionId, mut visit: impl FnMut(StoredBucket<'_>, Size)) -> bool {
         let Some(tally) = self.inner.census.tally(partition) else { return false };
-        tally.sizes.iter().for_each(|(bucket, size)| visit(bucket, size));
+        tally.sizes.without(&tally.expired).for_each(|(bucket, size)| visit(bucket, size));
         tally.counted_through.is_none()
     }
 

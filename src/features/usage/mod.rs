@@ -26,6 +26,8 @@ pub(crate) struct Usage {
     exchange: Mutex<exchange::State>,
     /// The latest sizes of the cache buckets on this node, and the time of the next measurement.
     cache_sizes: Mutex<(BTreeMap<Bucket, Size>, Mono)>,
+    /// The time at which expired values are next deducted from the buckets with a `max_bytes`.
+    next_deduction: Mutex<Mono>,
 }
 
 impl Usage {
@@ -42,6 +44,7 @@ impl Usage {
             cache: Arc::clone(cache),
             exchange: Mutex::default(),
             cache_sizes: Mutex::default(),
+            next_deduction: Mutex::default(),
         });
         this.node.peers.register(Arc::clone(&this), Self::receive_status);
         this.node.peers.register(Arc::clone(&this), Self::serve_query);
@@ -53,6 +56,7 @@ impl Usage {
         self.meter.collect();
         self.meter.log_suppressed_slow_requests();
         self.exchange_status();
+        self.deduct_expired_if_due();
         self.measure_caches_if_due();
     }
 }

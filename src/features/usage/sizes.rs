@@ -14,6 +14,9 @@ use crate::protocol::types::{Bucket, Mono, StoreId};
 
 /// A cache is measured by a scan of all entries: at most this often, and for at most a thousandth of the time.
 const CACHE_INTERVAL: Duration = Duration::from_secs(1);
+/// Factor by which the deduction of expired values rests longer than it works, and its longest rest.
+const REST_PER_DEDUCTION: u32 = 10;
+const MAX_DEDUCTION_REST: Duration = Duration::from_secs(3);
 
 /// The size of a bucket on this node, and its share of the cluster's copy.
 #[derive(Clone, Copy, Default)]
@@ -34,7 +37,7 @@ pub(super) struct StoreSizes {
 /// The sum of one generation of a stored bucket.
 struct Sum {
     bucket: Bucket,
-    /// Whether it holds the pages and receipts of `bucket`, which add bytes but no keys.
+    /// Whether it holds the pages of `bucket`, which add bytes but no keys.
     is_hidden: bool,
     measured: Measured,
 }
@@ -87,6 +90,27 @@ impl Usage {
             total.share.bytes += measured.share.bytes;
         }
         sizes
+    }
+
+    /// Deducts expired values from the buckets with a `max_bytes`, in the background. The expiry worker does it for all.
+    pub(super) fn deduct_expired_if_due(self: &Arc<Self>) {
+        let began = self.node.env.clock.now();
+        let limited = self.exchange.lock().quota_used.clone();
+        let mut next = self.next_deduction.lock();
+        if limited.is_empty() || began < *next {
+            return;
+        }
+        let Some(layout) = self.node.layout_manager.newest() else { return };
+        *next = Mono(u64::MAX);
+        let this = Arc::clone(self);
+        self.node.env.tasks.spawn(async move {
+            for partition in layout.grid().partitions() {
+                // The expiry worker reports a lasting failure.
+                let _ = this.node.replica.deduct_expired(partition, |bucket| limited.contains_key(bucket)).await;
+            }
+            let ended = this.node.env.clock.now();
+            *this.next_deduction.lock() = ended + MAX_DEDUCTION_REST.min(REST_PER_DEDUCTION * ended.since(began));
+        });
     }
 
     /// Measures the cache buckets in the background, for the metrics.

@@ -23,6 +23,9 @@ pub struct Bucket(Arc<str>);
 pub struct InvalidBucket(pub String);
 
 impl Bucket {
+    /// The start of the keys in a hidden bucket that store the pages of collections.
+    pub(crate) const PAGE_PREFIX: &str = "page/";
+
     /// Validates a bucket name.
     pub fn new(name: &str) -> Result<Self, InvalidBucket> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
@@ -42,6 +45,10 @@ impl Bucket {
     /// name it.
     pub(crate) fn hidden(&self) -> Self {
         Self(format!("{}{HIDDEN}", self.0).into())
+    }
+
+    pub(crate) fn is_hidden_name(name: &[u8]) -> bool {
+        name.ends_with(&[HIDDEN as u8])
     }
 
     /// Returns the bucket whose settings a hidden bucket has.

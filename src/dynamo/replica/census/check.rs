@@ -21,7 +21,7 @@ pub(in crate::dynamo::replica) fn audit_rows(
     }
     let read = |table: Table| table.all().scan(storage, Keyspace::Merkle).collect::<Result<BTreeMap<_, _>, _>>();
     let cursors = read(Table::Cursors)?;
-    let sizes = read(Table::Sizes)?.into_iter().map(|(row, sum)| (row, decode_sum(&sum)));
+    let sizes = read(Table::Sizes)?.into_iter().chain(read(Table::Expiring)?).map(|(row, sum)| (row, decode_sum(&sum)));
     let mut surplus: BTreeMap<Bytes, u128> = sizes.chain(read(Table::Due)?.into_keys().map(|row| (row, 1))).collect();
     let mut subtract = |row, amount| {
         let sum = surplus.entry(row).or_default();
@@ -32,8 +32,9 @@ pub(in crate::dynamo::replica) fn audit_rows(
         if cursor.is_none_or(|last| stored <= last)
             && let Ok(object) = decode_object(record.clone())
         {
-            let Contribution { due, size } = Contribution::of(stored, &object);
+            let Contribution { due, size, expiring } = Contribution::of(stored, &object);
             subtract(Table::Sizes.row(generation_prefix(stored)), size.to_sum());
+            expiring.into_iter().for_each(|expiring| subtract(expiring.row(stored), expiring.size.to_sum()));
             due.into_iter().flatten().for_each(|due| subtract(due.row(stored), 1));
         }
     }

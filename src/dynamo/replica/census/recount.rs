@@ -64,7 +64,7 @@ impl Replica {
         partition: PartitionId,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
-        for table in [Table::Sizes, Table::Due] {
+        for table in Table::BY_GENERATION {
             let mut after = Bytes::new();
             loop {
                 let began = self.inner.clock.now();
@@ -153,8 +153,9 @@ impl Shard {
         }
         self.census.scan_needed.notify_one();
         let mut changes = Changes::new(self, Batch::new());
-        changes.delete_rows(Table::Sizes.span(&Span::of(partition)));
-        changes.delete_rows(Table::Due.span(&Span::of(partition)));
+        for table in Table::BY_GENERATION {
+            changes.delete_rows(table.span(&Span::of(partition)));
+        }
         changes.batch.put(Keyspace::Merkle, Table::Cursors.row_of(partition), Bytes::new());
         changes.commit(Durability::Os)
     }

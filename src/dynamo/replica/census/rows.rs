@@ -26,6 +26,8 @@ pub(super) enum Table {
     Cursors = b'c',
     /// Generation prefix | task (u8) | time (u64) | key → nothing.
     Due = b'd',
+    /// Generation prefix | time (u64) | key → the part of [`Table::Sizes`] that expires then.
+    Expiring = b'e',
     /// Partition → nothing. Present while its Merkle leaves have to be recomputed.
     DoubtedLeaves = b'l',
     /// Generation prefix → a sum, with the keys in its high half and their bytes in the low one.
@@ -35,6 +37,8 @@ pub(super) enum Table {
 impl Table {
     /// The bytes of a row before the partition.
     pub(super) const PREFIX_LEN: usize = 2;
+    /// The tables whose rows start with a generation prefix.
+    pub(super) const BY_GENERATION: [Self; 3] = [Self::Sizes, Self::Due, Self::Expiring];
 
     pub(super) fn row(self, rest: &[u8]) -> Bytes {
         [ROWS, &[self as u8], rest].concat().into()

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::super::place::bucket_name_of;
 use super::super::scan::Span;
+use super::expired::Expired;
 use super::rows::generation_prefix;
 use crate::protocol::causality::Object;
 use crate::protocol::types::Bucket;
 
 /// Maximum number of buckets whose sizes are kept in memory for one partition.
-const MAX_BUCKETS: usize = 10_000;
+pub(super) const MAX_BUCKETS: usize = 10_000;
 
 /// A number of keys that have a value, and the bytes of those keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -21,14 +23,20 @@ pub(crate) struct Size {
 
 impl Size {
     pub(super) fn of(stored: &[u8], object: &Object) -> Self {
+        let key = &stored[generation_prefix(stored).len()..];
+        // Clients cannot delete the records of transactions, so those must not fill a bucket.
+        if bucket_name_of(stored).is_some_and(Bucket::is_hidden_name)
+            && !key.starts_with(Bucket::PAGE_PREFIX.as_bytes())
+        {
+            return Self::default();
+        }
         // A deleted counter, set or map keeps such siblings.
         if object.siblings().iter().all(|sibling| sibling.was_never_live() || sibling.is_tombstone()) {
             return Self::default();
         }
         let payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
         let values = payloads.filter_map(|payload| Some(payload.value.as_ref()?.len())).reduce(|sum, len| sum + len);
-        let key = stored.len() - generation_prefix(stored).len();
-        values.map_or_else(Self::default, |values| Self { keys: 1, bytes: (key + values) as u64 })
+        values.map_or_else(Self::default, |values| Self { keys: 1, bytes: (key.len() + values) as u64 })
     }
 
     /// Packs the size into one number, so that sizes are added and subtracted as wrapping sums.
@@ -64,8 +72,15 @@ pub(super) struct BucketSizes {
 }
 
 impl BucketSizes {
-    pub(super) fn iter(&self) -> impl Iterator<Item = (StoredBucket<'_>, Size)> {
-        self.sums.iter().map(|(prefix, sum)| (StoredBucket(&prefix[size_of::<u32>()..]), Size::of_sum(*sum)))
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = Bytes> {
+        self.sums.keys().cloned()
+    }
+
+    /// Returns the sizes without the expired values.
+    pub(super) fn without(&self, expired: &Expired) -> impl Iterator<Item = (StoredBucket<'_>, Size)> {
+        self.sums.iter().map(|(prefix, sum)| {
+            (StoredBucket(&prefix[size_of::<u32>()..]), Size::of_sum(sum.wrapping_sub(expired.sum(prefix))))
+        })
     }
 
     /// Returns whether there is room for a generation whose stored size may not have fitted earlier.
