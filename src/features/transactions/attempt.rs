@@ -1,6 +1,7 @@
 //! One attempt of a transaction: run, lock, validate, commit and release.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -8,6 +9,7 @@ use futures_util::StreamExt;
 use super::TransactionHost;
 use super::deadline::{Timing, time_for};
 use super::loads::{KeyLoader, state_of};
+use super::memory::{MemoryShare, NoMemory};
 use super::registers::{Registers, concurrently, is_transient};
 use super::slots::Slot;
 use crate::datatypes::atomic::{Action, Applied, Change, Step, Version};
@@ -37,7 +39,15 @@ const COMMIT_TIME_PER_MIB: Duration = Duration::from_secs(1);
 pub(super) enum Ended {
     /// It changed nothing, and another one may succeed.
     Aborted(Error),
+    /// It changed nothing, and another one must wait for memory.
+    NoMemory,
     Failed(Error),
+}
+
+impl From<NoMemory> for Ended {
+    fn from(_: NoMemory) -> Self {
+        Self::NoMemory
+    }
 }
 
 /// The failure of a step before the commit.
@@ -55,6 +65,7 @@ impl From<TooLarge> for Ended {
 
 pub(super) struct Attempt<'a> {
     registers: &'a Registers,
+    memory: &'a Arc<MemoryShare>,
     age: Age,
     patience: Duration,
     /// The attempt gets a slot and an ID with its first lock.
@@ -66,9 +77,10 @@ pub(super) struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) fn new(registers: &'a Registers, age: Age, aborts: u32) -> Self {
+    pub(super) fn new(registers: &'a Registers, memory: &'a Arc<MemoryShare>, age: Age, aborts: u32) -> Self {
         Self {
             registers,
+            memory,
             age,
             patience: PATIENCE * (1 << aborts.min(6)),
             slot: None,
@@ -90,7 +102,7 @@ impl<'a> Attempt<'a> {
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
         let mut loader = PageLoader::new(&registers.transactor.proposer);
         let mut view = self.new_view(&loader)?;
-        let mut keys_loader = KeyLoader::new(registers);
+        let keys_loader = KeyLoader::new(registers, self.memory);
         loop {
             let need = compute(view.key_count() > HEAVY_KEYS, || view.next()).await?;
             if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
@@ -133,7 +145,6 @@ impl<'a> Attempt<'a> {
                 Need::Commit => break,
             }
         }
-        drop(keys_loader);
         self.commit(view.into_writes()).await.map(|()| output)
     }
 
@@ -199,6 +210,7 @@ impl<'a> Attempt<'a> {
         while let Some((id, locked)) = locks.next().await.transpose()? {
             let next = locked.lock.as_ref().map(|lock| lock.next).unwrap_or_default();
             view.locked(id, state_of(locked), next)?;
+            self.memory.grow_to(view.loaded_bytes())?;
         }
         Ok(())
     }

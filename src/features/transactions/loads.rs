@@ -1,11 +1,13 @@
 //! Reads the keys of an attempt, within limits that all of a node's attempts share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::attempt::Ended;
+use super::memory::MemoryShare;
 use super::registers::{Registers, STEPS_IN_FLIGHT, concurrently};
 use crate::datatypes::atomic::{Applied, Step};
 use crate::datatypes::transactions::{Fetch, KeyState, TooLarge, View};
@@ -16,10 +18,8 @@ use crate::protocol::types::ObjectId;
 
 /// Size of the loaded keys from which a run of the body may take long.
 const HEAVY_BYTES: usize = 32 << 10;
-/// Size of the loaded keys from which an attempt counts as large.
-const LARGE_BYTES: usize = 1 << 20;
-/// Number of large attempts that may load more keys at a time.
-const MAX_LARGE_ATTEMPTS: usize = 2;
+/// Expected size of the keys that are loaded together.
+const GROUP_BYTES: usize = 1 << 20;
 /// Number of keys that an attempt loads before it knows the size of any.
 const FIRST_LOADS: usize = 8;
 /// Maximum number of keys after which it checks their size again.
@@ -30,30 +30,25 @@ const MAX_BULK_READS: usize = 256;
 const MAX_BLOCKED_RUNS: usize = 8;
 
 pub(super) struct LoadLimits {
-    large_attempts: Semaphore,
     bulk_reads: Semaphore,
     blocked_runs: Semaphore,
 }
 
 impl Default for LoadLimits {
     fn default() -> Self {
-        Self {
-            large_attempts: Semaphore::new(MAX_LARGE_ATTEMPTS),
-            bulk_reads: Semaphore::new(MAX_BULK_READS),
-            blocked_runs: Semaphore::new(MAX_BLOCKED_RUNS),
-        }
+        Self { bulk_reads: Semaphore::new(MAX_BULK_READS), blocked_runs: Semaphore::new(MAX_BLOCKED_RUNS) }
     }
 }
 
 /// The reads of one attempt.
 pub(super) struct KeyLoader<'a> {
     registers: &'a Registers,
-    large: Option<SemaphorePermit<'a>>,
+    memory: &'a Arc<MemoryShare>,
 }
 
 impl<'a> KeyLoader<'a> {
-    pub(super) const fn new(registers: &'a Registers) -> Self {
-        Self { registers, large: None }
+    pub(super) const fn new(registers: &'a Registers, memory: &'a Arc<MemoryShare>) -> Self {
+        Self { registers, memory }
     }
 
     fn limits(&self) -> &'a LoadLimits {
@@ -70,15 +65,12 @@ impl<'a> KeyLoader<'a> {
     }
 
     /// Loads keys in groups, whose size follows that of the values so far.
-    pub(super) async fn load(&mut self, view: &mut View, mut keys: &[ObjectId]) -> Result<(), Error> {
+    pub(super) async fn load(&self, view: &mut View, mut keys: &[ObjectId]) -> Result<(), Ended> {
         let mut count = FIRST_LOADS;
         while let Some(group) = keys.split_off(..count.min(keys.len())).filter(|group| !group.is_empty()) {
             let before = view.loaded_bytes();
-            if before > LARGE_BYTES && self.large.is_none() {
-                self.large = Some(self.acquire(&self.limits().large_attempts).await?);
-            }
             self.peek(view, group.to_vec(), |view, id, read| view.loaded(id, state_of(read))).await?;
-            count = (LARGE_BYTES * group.len() / (view.loaded_bytes() - before).max(1)).clamp(FIRST_LOADS, MAX_GROUP);
+            count = (GROUP_BYTES * group.len() / (view.loaded_bytes() - before).max(1)).clamp(FIRST_LOADS, MAX_GROUP);
         }
         Ok(())
     }
@@ -89,7 +81,7 @@ impl<'a> KeyLoader<'a> {
         view: &mut View,
         keys: Vec<ObjectId>,
         record: impl Fn(&mut View, ObjectId, Applied) -> Result<(), TooLarge>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Ended> {
         let is_bulk = keys.len() > STEPS_IN_FLIGHT;
         let keys = keys.into_iter().map(|id| (view.known_version(&id), id)).collect();
         let peek = |(known, id): (_, ObjectId)| async move {
@@ -101,6 +93,7 @@ impl<'a> KeyLoader<'a> {
         let mut reads = concurrently(keys, peek);
         while let Some((id, read)) = reads.next().await.transpose()? {
             record(view, id, read)?;
+            self.memory.grow_to(view.loaded_bytes())?;
         }
         Ok(())
     }
@@ -112,12 +105,13 @@ impl<'a> KeyLoader<'a> {
             return Ok(compute(body.is_heavy() || view.loaded_bytes() > HEAVY_BYTES, || body.run(view)).await);
         }
         let _thread = self.acquire(&self.limits().blocked_runs).await?;
-        view.set_fetch(Some(fetch_from(self.registers.clone())));
+        view.set_fetch(Some(fetch_from(self.registers.clone(), Arc::clone(self.memory), view.loaded_bytes())));
         Ok(tokio::task::block_in_place(|| body.run(view)))
     }
 }
 
-fn fetch_from(registers: Registers) -> Fetch {
+fn fetch_from(registers: Registers, memory: Arc<MemoryShare>, loaded_bytes: usize) -> Fetch {
+    let loaded_bytes = AtomicUsize::new(loaded_bytes);
     let fetched = AtomicUsize::new(0);
     Box::new(move |id| {
         registers.deadline.allow_for(fetched.fetch_add(1, Ordering::Relaxed));
@@ -126,7 +120,9 @@ fn fetch_from(registers: Registers) -> Fetch {
         // On a task, the read does not count as the script's CPU time, and ends when the node stops.
         let read = async move { drop(sender.send(own.step(&id, Step::Peek { known: None }).await)) };
         registers.transactor.env.tasks.spawn(read);
-        receiver.recv().ok()?.ok().map(state_of)
+        let state = state_of(receiver.recv().ok()?.ok()?);
+        let bytes = state.entry.as_ref().map_or(0, |entry| entry.value.len());
+        memory.grow_to(loaded_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes).ok().map(|()| state)
     })
 }
 

@@ -1,7 +1,7 @@
 //! Runs transactions across keys on this node (I-SERIAL), and single operations that may meet their locks.
 //!
 //! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket, and `loads`
-//! reads its keys. It commits in one of
+//! reads its keys, within the node's `memory`. It commits in one of
 //! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for. Attempts on
 //! hot keys take turns at `gates`.
 
@@ -9,6 +9,7 @@ mod attempt;
 mod deadline;
 mod gates;
 mod loads;
+mod memory;
 mod recovery;
 mod registers;
 mod settle;
@@ -21,6 +22,7 @@ use self::attempt::{Attempt, Ended};
 pub(crate) use self::deadline::Timing;
 use self::gates::HotKeys;
 use self::loads::LoadLimits;
+use self::memory::LoadMemory;
 pub(crate) use self::registers::Registers;
 use self::settle::Outcomes;
 use self::slots::Pools;
@@ -59,10 +61,16 @@ pub(crate) struct Transactor {
     hot_keys: HotKeys,
     outcomes: Outcomes,
     load_limits: LoadLimits,
+    memory: LoadMemory,
 }
 
 impl Transactor {
-    pub(crate) fn start(context: &NodeContext, proposer: &Proposer, cache: &Arc<Cache>) -> Arc<Self> {
+    pub(crate) fn start(
+        context: &NodeContext,
+        proposer: &Proposer,
+        cache: &Arc<Cache>,
+        max_loaded_bytes: usize,
+    ) -> Arc<Self> {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let this = Arc::new(Self {
             env: env.clone(),
@@ -76,6 +84,7 @@ impl Transactor {
             hot_keys: HotKeys::default(),
             outcomes: Outcomes::default(),
             load_limits: LoadLimits::default(),
+            memory: LoadMemory::new(max_loaded_bytes),
         });
         peers.register((), |(), _, _: TransactionProbe| async {});
         recovery::start(&this);
@@ -88,9 +97,10 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
     let Transactor { env, metrics, proposer, .. } = &*registers.transactor;
     let _admitted = proposer.coordinator().admit()?;
     let age = Age { began: env.clock.wall(), tiebreak: env.entropy.u64() };
+    let memory = registers.transactor.memory.share();
     let mut aborts = 0;
     loop {
-        let error = match Attempt::new(registers, age, aborts).run(host, body).await {
+        let error = match Attempt::new(registers, &memory, age, aborts).run(host, body).await {
             Ok(output) => {
                 metrics.transactions.completed.inc();
                 return Ok(output);
@@ -107,6 +117,13 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
                 };
                 Error { code: ErrorCode::WriteTimeout, outcome: Outcome::NotApplied, detail, ..cause }
             }
+            Err(Ended::NoMemory) => match env.timeout(registers.time_left(), memory.wait_for_exemption()).await {
+                Ok(()) => continue,
+                Err(_) => Error::refused(
+                    ErrorCode::Overloaded,
+                    "the node has reached its memory limit for large transactions (node.limits.responses); retry later",
+                ),
+            },
             Err(Ended::Failed(error)) => error,
         };
         metrics.transactions.failed.inc();

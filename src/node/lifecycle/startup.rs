@@ -187,7 +187,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     survey::serve(&context);
     let backups = repair::Backups::start(&context);
     let feeds = Feeds::start(&context, &proposer, drift);
-    let transactor = Transactor::start(&context, &proposer, &cache);
+    let transactor = Transactor::start(&context, &proposer, &cache, node_options.resources.responses);
     let collections = Collections::start(&context, &proposer, &transactor);
     let inspector = Inspector::new(&context, &gossiper, &cache);
     let timing = coordinator.clone();

@@ -97,6 +97,34 @@ async fn replies_of_transactions_and_scripts_wait_for_the_budget_and_change_noth
     other.expect(&[("EXISTS big", "0")]).await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn transactions_share_one_budget_for_the_values_that_they_load() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (server, address) =
+        start(dir.path(), &[("node.limits.responses", "16MiB"), ("node.redis.timeout", "120s")]).await;
+    let mut writer = Connection::open(&address).await.unwrap();
+    for key in 0..60 {
+        assert_eq!(writer.set_long(&key.to_string(), 1_000_000).await, "OK");
+    }
+    let mebibytes = |name: &str| {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        status.split_whitespace().skip_while(|word| *word != name).nth(1).unwrap().parse::<u64>().unwrap() >> 10
+    };
+    let before = mebibytes("VmRSS:");
+    let gets: Vec<_> = (0..60).map(|key| format!("GET {key}")).collect();
+    let transact = async |_| {
+        let mut client = Connection::open(&address).await.unwrap();
+        client.expect(&[("MULTI", "OK")]).await;
+        client.expect(&Vec::from_iter(gets.iter().map(|get| (get.as_str(), "QUEUED")))).await;
+        assert!(client.call("EXEC").await.len() > 60_000_000);
+    };
+    futures_util::future::join_all((0..12).map(transact)).await;
+    let growth = mebibytes("VmHWM:") - before;
+    assert!(growth < 300, "the node grew by {growth} MiB");
+}
+
 /// With one runtime thread, a script that kept it would delay the other connection's reply until after its own.
 #[tokio::test]
 async fn other_clients_are_served_while_a_script_runs() {
