@@ -9,6 +9,8 @@ use reqwest::Method;
 use serde::Serialize;
 
 use super::attempt::Request;
+use super::failover::RATE_BACKOFF;
+use super::retry::is_rate_limited;
 use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, check_count};
@@ -17,6 +19,9 @@ use crate::kv::wire::batch::{ResultDocument, Results};
 use crate::kv::wire::batch_item::ItemDocument;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
 use crate::protocol::types::ObjectId;
+
+/// Least time that an operation must have left to be sent again. With less, it could end with an unknown outcome.
+const MIN_TIME_LEFT: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 struct BatchBody {
@@ -39,12 +44,23 @@ const fn object_of(item: &BatchItem) -> &ObjectId {
     }
 }
 
+fn failure(is_read: bool, error: &Error) -> BatchResult {
+    if is_read { BatchResult::Read(Err(error.clone())) } else { BatchResult::Wrote(Err(error.clone())) }
+}
+
+/// Returns the delay that a `max_rate` demands, if it has refused the operation.
+fn rate_delay(result: &BatchResult) -> Option<Duration> {
+    let (BatchResult::Read(Err(error)) | BatchResult::Wrote(Err(error))) = result else { return None };
+    is_rate_limited(error).then(|| error.retry_after.unwrap_or_default())
+}
+
 impl Client {
     /// Sends up to 100 operations (4 MiB), split by owner. Each node runs its part concurrently as in
     /// [`kv::batch::batch`](crate::kv::batch::batch). Results are in request order. The batch is not atomic.
     ///
-    /// By default every write gets an idempotency key, so a part can be retried on another node. Individual failed
-    /// operations are not retried; check each error's outcome. The longest timeout of any operation applies to all.
+    /// By default every write gets an idempotency key, so a part can be retried on another node. An operation that a
+    /// `max_rate` refuses is sent again within its timeout. Other failed ones are not; check each error's outcome.
+    /// The longest timeout of any operation applies to all.
     ///
     /// # Errors
     /// Fails if every part is rejected or gets no response. The error's outcome then applies to every write. If only some
@@ -56,6 +72,30 @@ impl Client {
     /// Like [`Client::batch`], with fixed expiry times, conditions and patches.
     pub(crate) async fn send_items(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         check_count(operations.len())?;
+        let env = &self.inner.env;
+        let began = env.clock.now();
+        let mut results = self.send_once(operations.clone()).await?;
+        for round in 0.. {
+            let Some(delay) = results.iter().filter_map(rate_delay).max() else { break };
+            let delay = delay + RATE_BACKOFF.delay(round, env.entropy.u64());
+            let spent = env.clock.now().since(began) + delay;
+            let is_repeated =
+                |at: &usize| rate_delay(&results[*at]).is_some() && operations[*at].timeout() > spent + MIN_TIME_LEFT;
+            let repeated: Vec<_> = (0..results.len()).filter(is_repeated).collect();
+            if repeated.is_empty() || self.inner.config.max_attempts <= 1 {
+                break;
+            }
+            env.clock.sleep(delay).await;
+            let items = repeated.iter().map(|at| operations[*at].clone().delayed_by(spent)).collect();
+            let again = self.send_once(items).await.unwrap_or_else(|error| {
+                repeated.iter().map(|at| failure(matches!(operations[*at], BatchItem::Read(..)), &error)).collect()
+            });
+            repeated.into_iter().zip(again).for_each(|(at, result)| results[at] = result);
+        }
+        Ok(results)
+    }
+
+    async fn send_once(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         let budget = operations.iter().map(BatchItem::timeout).max().unwrap_or(ReadOptions::default().timeout);
         let mut by_owner = BTreeMap::<_, Vec<_>>::new();
         for (position, item) in operations.into_iter().enumerate() {
@@ -70,13 +110,7 @@ impl Client {
         }
         let mut results = BTreeMap::new();
         for (part, response) in parts.iter().zip(responses) {
-            let failed = |error: Error| {
-                let result = |&(_, read): &(usize, bool)| match read {
-                    true => BatchResult::Read(Err(error.clone())),
-                    false => BatchResult::Wrote(Err(error.clone())),
-                };
-                part.operations.iter().map(result).collect()
-            };
+            let failed = |error: Error| part.operations.iter().map(|(_, is_read)| failure(*is_read, &error)).collect();
             results.extend(part.operations.iter().map(|(position, _)| *position).zip(response.unwrap_or_else(failed)));
         }
         Ok(results.into_values().collect())

@@ -18,17 +18,26 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 
 use super::attempt::{Request, SuccessResponse, header};
-use super::retry::{Failure, Retry, RetryDecision};
+use super::retry::{Failure, Retry, RetryDecision, is_rate_limited};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
-use crate::kv::{Error, ErrorReason, Outcome, wire};
+use crate::kv::{Error, Outcome, wire};
+use crate::protocol::pacing::Backoff;
 use crate::protocol::types::Mono;
 
 /// Extra time to wait for a response beyond the timeout sent to the node.
 const GRACE: Duration = Duration::from_millis(250);
+/// Further delay after a refusal by a `max_rate`. A node saves up the rate of one second, so this wastes none.
+pub(super) const RATE_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(500) };
 
 impl Client {
+    /// Returns a client for a bulk command, which a `max_rate` slows down however long that takes.
+    #[cfg(feature = "cli")]
+    pub(crate) fn outwaiting_rate_limits(self) -> Self {
+        Self { outwaits_rate_limits: true, ..self }
+    }
+
     /// Sends a request with failover and retries until it succeeds, fails permanently or exhausts `budget`. `safe`
     /// means it is idempotent. `timed` sends the remaining time to the node.
     pub(super) async fn execute(
@@ -50,7 +59,7 @@ impl Client {
         &self,
         route: Route<'_>,
         request: Request,
-        budget: Duration,
+        mut budget: Duration,
         safe: bool,
         timed: bool,
     ) -> Result<SuccessResponse, Error> {
@@ -61,7 +70,7 @@ impl Client {
             Box::pin(self.put_responder_first(&mut targets)).await;
         }
         let start = env.clock.now();
-        let left = || budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
+        let left = |budget: Duration| budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
         let send = |at: usize, began: Mono, (time, grace): (Duration, Duration), is_retry: bool| {
             let (target, request) = (&targets[at], &request);
             let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
@@ -74,22 +83,24 @@ impl Client {
         };
         let mut retry = Retry::new(safe, config.max_attempts);
         let reads = request.method == Method::GET;
-        let (mut started, mut in_flight) = (0, FuturesUnordered::new());
+        let (mut started, mut in_flight) = (0_usize, FuturesUnordered::new());
         let mut pending: Vec<(usize, Mono)> = Vec::new();
         let mut probe = if reads && request.wait.is_zero() { self.latency_probe(&targets, start) } else { None };
         // The latest attempt's target, and a future that completes if it is frozen.
         let mut watched = None;
         // Start time of the next attempt. `None` means wait until an in-flight attempt fails.
         let mut next = Some(start);
+        let mut rate_refusals = 0;
         loop {
             if next.is_some_and(|at| at <= env.clock.now()) {
-                let now = if started == 0 { start } else { env.clock.now() };
+                let is_first = started == 0 && rate_refusals == 0;
+                let now = if is_first { start } else { env.clock.now() };
                 let at = started % targets.len();
                 // Reserve time for the nodes not yet tried.
                 let others = safe && started + 1 < targets.len() && retry.may_begin(started + 1);
-                let half = left() / 2;
-                let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(), GRACE) };
-                for at in [Some(at), probe.filter(|_| started == 0)].into_iter().flatten() {
+                let half = left(budget) / 2;
+                let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(budget), GRACE) };
+                for at in [Some(at), probe.filter(|_| is_first)].into_iter().flatten() {
                     in_flight.push(send(
                         at,
                         now,
@@ -155,20 +166,27 @@ impl Client {
                 Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
                 Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
             };
-            // Another node would only add to the excess.
-            let must_wait =
-                matches!(&failure, Failure::Rejected(error) if error.reason() == Some(ErrorReason::RateLimited));
+            let is_limited = matches!(&failure, Failure::Rejected(error) if is_rate_limited(error));
             match retry.on_failure(failure) {
                 // A write still in flight on another node may yet be applied.
                 RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
                 RetryDecision::GiveUp(error) => return Err(Error { outcome: Outcome::Unknown, ..error }),
                 RetryDecision::Again => {}
             }
-            let wait = self.retry_delay(retry.attempts(), &targets, min);
-            let wait = if must_wait { wait.max(min) } else { wait };
+            let wait = if is_limited {
+                // The same node is tried again, because another would only add to the excess.
+                started = started.saturating_sub(1);
+                rate_refusals += 1;
+                min + RATE_BACKOFF.delay(rate_refusals, env.entropy.u64())
+            } else {
+                self.retry_delay(retry.attempts(), &targets, min)
+            };
+            if is_limited && self.outwaits_rate_limits {
+                budget = budget.saturating_add(now.since(began) + wait);
+            }
             // A read that is still open elsewhere may yet succeed, but must not delay a node that is untried.
-            let wait = if pending.is_empty() || started < targets.len() { wait } else { wait.max(left() / 2) };
-            next = (left() > wait && retry.may_begin(started)).then(|| env.clock.now() + wait);
+            let wait = if pending.is_empty() || started < targets.len() { wait } else { wait.max(left(budget) / 2) };
+            next = (left(budget) > wait && retry.may_begin(started)).then(|| env.clock.now() + wait);
             if pending.is_empty() && next.is_none() {
                 return Err(retry.final_error());
             }

@@ -69,7 +69,7 @@ use health::Health;
 pub(crate) use inherit::Inherit;
 use liveness::Liveness;
 #[cfg(feature = "cli")]
-pub(crate) use retry::is_worth_retrying;
+pub(crate) use retry::{is_rate_limited, is_worth_retrying};
 use routing::Router;
 use target::Route;
 
@@ -95,7 +95,7 @@ pub struct ClientConfig {
     pub admin_token: Option<String>,
     /// Timeout for admin status queries.
     pub admin_timeout: Duration,
-    /// Maximum number of attempts per call.
+    /// Maximum number of attempts per call. Above 1, those that a `max_rate` refuses do not count.
     pub max_attempts: u32,
     /// Initial backoff once every endpoint has been tried. Doubles each round, with full jitter.
     pub backoff: Duration,
@@ -157,6 +157,8 @@ pub struct Client {
     routes: bool,
     /// Whether to check that a configured endpoint responds before sending a request to it.
     probes_endpoints: bool,
+    /// Whether the time that a `max_rate` costs is added to a call's timeout.
+    outwaits_rate_limits: bool,
 }
 
 struct Inner {
@@ -234,7 +236,13 @@ impl Client {
             expected: OnceLock::new(),
             env,
         };
-        Ok(Self { inner: Arc::new(inner), inherit: Inherit::default(), routes: true, probes_endpoints: false })
+        Ok(Self {
+            inner: Arc::new(inner),
+            inherit: Inherit::default(),
+            routes: true,
+            probes_endpoints: false,
+            outwaits_rate_limits: false,
+        })
     }
 
     /// Returns a client on the same connections whose reads, writes and batches leave some options to the bucket.

@@ -61,7 +61,8 @@ impl Retry {
 
     /// Records a failed attempt. A write that may have been applied is retried only if it is idempotent (I-HONEST).
     pub(super) fn on_failure(&mut self, failure: Failure) -> RetryDecision {
-        self.attempts += 1;
+        let is_limited = matches!(&failure, Failure::Rejected(error) if is_rate_limited(error));
+        self.attempts += u32::from(!is_limited || self.max_attempts <= 1);
         let (error, transient) = match failure {
             Failure::NotSent(error) => (error, true),
             Failure::NoResponse(detail) => (Error::new(ErrorCode::Unreachable, Outcome::Unknown, detail), true),
@@ -87,6 +88,11 @@ impl Retry {
         }
         error
     }
+}
+
+/// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
+pub(crate) fn is_rate_limited(error: &Error) -> bool {
+    error.reason() == Some(ErrorReason::RateLimited) && error.outcome == Outcome::NotApplied
 }
 
 /// Returns whether a retry could succeed soon. A full bucket is full on every node, a retry only gets older, and a

@@ -85,6 +85,20 @@ impl From<Operation> for BatchItem {
 }
 
 impl BatchItem {
+    /// Accounts for the time that has passed since the operation was first sent.
+    #[cfg(feature = "client")]
+    pub(crate) fn delayed_by(mut self, delay: Duration) -> Self {
+        let left = self.timeout().saturating_sub(delay);
+        match &mut self {
+            Self::Read(_, options) => options.timeout = left,
+            Self::Write(request) => {
+                request.options.timeout = left;
+                request.add_delay(delay);
+            }
+        }
+        self
+    }
+
     pub(crate) const fn timeout(&self) -> Duration {
         match self {
             Self::Read(_, options) => options.timeout,

@@ -55,6 +55,14 @@ def test_a_batch_retries_rate_limited_operations_on_its_node_after_their_delay()
     assert len(two_nodes(lambda _: httpx.Response(200, json={"results": next(pages)}), call)) == 4
 
 
+def test_a_rate_limit_costs_no_attempts():
+    pages = [httpx.Response(200, json={"results": [result]}) for result in [{"error": limited(1)}] * 2 + [{}]]
+    responses = iter([httpx.Response(429, json=limited(1))] * 2 + [WRITTEN, *pages])
+    with proxy(lambda _: next(responses)) as (node, _), Client(node, timeout=60, max_attempts=2) as client:
+        assert isinstance(client.bucket("b").put("k", b"", blind=True), WriteResult)
+        assert isinstance(client.bucket("b").batch([Put("k", b"", blind=True)])[0], WriteResult)
+
+
 def test_a_put_at_any_does_not_skip_a_rate_limited_context_read(cluster):
     def respond(request):
         is_settings = request.path.startswith("/v1/buckets/")

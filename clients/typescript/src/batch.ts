@@ -73,6 +73,7 @@ function* split<T>(items: Iterable<Item<T>>): Generator<Item<T>[]> {
 async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
   const totalMs = options.timeoutMs ?? core.nodes.timeoutMs;
   let deadline = performance.now() + totalMs;
+  let rateLimited = 0;
   for (let attempt = 1, timeoutMs = options.timeoutMs; ; attempt++) {
     const sentAt = Date.now();
     const ending = await send(core, items, { ...options, timeoutMs });
@@ -99,7 +100,12 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
     // If the response reached a node's limit of 8 MiB, the rest is a new request.
     if (isFull && delays.size < items.length) [attempt, deadline] = [0, performance.now() + totalMs];
     else if (shouldLeave) core.nodes.leave(ending.node);
-    const delay = Math.max(0, ...delays.values()) + backoff(attempt);
+    else if (core.nodes.maxAttempts > 1) {
+      // A rate limit costs time, but no attempt.
+      attempt--;
+      rateLimited++;
+    }
+    const delay = Math.max(0, ...delays.values()) + backoff(attempt + rateLimited);
     timeoutMs = deadline - performance.now() - delay;
     if (attempt >= core.nodes.maxAttempts || timeoutMs <= 0) return;
     items = [...delays.keys()];

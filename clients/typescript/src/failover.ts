@@ -7,7 +7,8 @@
 // After an attempt that may have been applied, a write carries its age, so that a key which has forgotten that attempt
 // does not apply it again.
 //
-// A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
+// A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node. That
+// costs time, but no attempt.
 
 import { checked, CLIENT } from './checks.js';
 import { text } from './codecs.js';
@@ -30,7 +31,7 @@ export interface ClientOptions {
   token?: string;
   /** The time for all attempts of a request. The default is 5,000. */
   timeoutMs?: number;
-  /** The default is 8, or the number of endpoints if that is higher. */
+  /** The default is 8, or the number of endpoints if that is higher. Above 1, rate-limited attempts do not count. */
   maxAttempts?: number;
   /** Replaces the global `fetch`, for example to trust another CA. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
@@ -110,7 +111,7 @@ export class Nodes {
     let mayApply = false;
     for (let attempts = 1, rateLimited = 0; ; attempts++) {
       const [node, started] = [queue[0]!, performance.now()];
-      const canFailOver = attempts - rateLimited < count && attempts < this.maxAttempts;
+      const canFailOver = attempts < count && attempts < this.maxAttempts;
       const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
       const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
       if (mayApply || request.firstAttemptAt) {
@@ -126,6 +127,7 @@ export class Nodes {
       deadline += Math.min(request.waitMs ?? 0, now - started);
       if (failure.code === 'rate_limited') {
         node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(rateLimited++);
+        if (this.maxAttempts > 1) attempts--;
       } else {
         if (isTransient(failure)) this.leave(node.index);
         node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(Math.floor(attempts / count));

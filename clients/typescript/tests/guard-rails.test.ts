@@ -28,7 +28,8 @@ test('a rate-limited request is retried on its node', async () => {
   await blindPut(client);
   assertAllToFirstNode(requests, 5);
   // Each attempt leaves time for the untried nodes.
-  const short = intercept(() => tooMany(1), { timeoutMs: 40_000, maxAttempts: 5 });
+  const delays = [1, 1, 1];
+  const short = intercept(() => tooMany(delays.shift() ?? HOUR_MS), { timeoutMs: 40_000, maxAttempts: 2 });
   await failure(blindPut(short.client), NotAppliedError);
   assert.ok(parseInt(short.requests[3]!.url.searchParams.get('timeout')!) <= 20_000);
 });
@@ -51,6 +52,12 @@ test('a batch retries rate-limited operations on its node after their delay', as
   assert.equal(((await batch('a'))[0] as NotAppliedError).code, 'rate_limited');
   assert.ok((await batch('a'))[0] instanceof WriteResult);
   assertAllToFirstNode(requests, 4);
+});
+
+test('a rate limit costs a batch no attempts', async () => {
+  const pages = [[{ error: limited(1) }], [{ error: limited(1) }], [{}]];
+  const { client } = intercept(() => Response.json({ results: pages.shift() }), { maxAttempts: 2 });
+  assert.ok((await client.bucket('b').batch([{ op: 'delete', key: 'a', blind: true }]))[0] instanceof WriteResult);
 });
 
 test('a put at any does not skip a rate-limited context read', async () => {

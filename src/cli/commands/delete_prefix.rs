@@ -66,7 +66,10 @@ impl Deletion {
             return Err(Failure::new(Exit::Usage, "--prefix is empty", next));
         }
         let levels = Levels::for_write(args.write.r, args.write.w, args.write.consistency, args.write.sloppy);
-        let (client, timeout) = (levels.apply_to(&client(&args.reach, |_| {})?), args.reach.timeout.max(MIN_TIMEOUT));
+        let (client, timeout) = (
+            levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits()),
+            args.reach.timeout.max(MIN_TIMEOUT),
+        );
         let r = match levels.read_level() {
             Some(r) => r,
             None => {

@@ -41,7 +41,7 @@ pub(super) struct ExportArgs {
 }
 
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
+    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?.outwaiting_rate_limits());
     let mut writer = LineWriter::default();
     let exported = write_keys(&client, &bucket, args, &mut writer).await;
     if exported.is_err() {

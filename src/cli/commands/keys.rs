@@ -75,7 +75,7 @@ pub(super) struct KeysArgs {
 }
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
-    let client = client(&args.reach, |_| {})?;
+    let client = client(&args.reach, |_| {})?.outwaiting_rate_limits();
     let Some(path) = &args.bucket else { return list_buckets(&client, &args.reach).await };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let bucket = parse_bucket(bucket)?;

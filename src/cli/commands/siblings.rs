@@ -105,7 +105,7 @@ pub(super) struct ResolveArgs {
 pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_read(args.r.or(args.consistency), false);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?);
+    let client = levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits());
     let options = levels.read_options(args.reach.timeout);
     let seen = client.get(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
     if seen.siblings.is_empty() {
@@ -150,7 +150,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         (None, None) => None,
     };
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?);
+    let client = levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits());
     let seen = levels.read_before_write(&client, &id, args.reach.timeout).await?.answer;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
         note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());

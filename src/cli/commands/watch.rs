@@ -83,7 +83,7 @@ pub(super) async fn watch(args: WatchArgs) -> Result<(), Failure> {
 async fn watch_key(args: WatchArgs) -> Result<(), Failure> {
     let (id, levels) =
         (object_id(&ObjectArgs { bucket: args.bucket, key: args.key })?, Levels::for_read(args.r, false));
-    let client = Arc::new(levels.apply_to(&client(&args.reach, |_| {})?));
+    let client = Arc::new(levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits()));
     let mut states = key_states(client, id.clone(), levels.read_options(args.reach.timeout));
     for printed in 0..if args.once { 1 } else { args.count.unwrap_or(u64::MAX) } {
         let change = Change::of_read(id.key.clone(), next_item(&mut states, printed > 0).await?, true);
@@ -106,7 +106,11 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
         timeout: args.reach.timeout.max(default.timeout),
         ..default
     };
-    let mut pages = change_pages(Arc::new(client(&args.reach, |_| {})?), parse_bucket(&args.bucket)?, options);
+    let mut pages = change_pages(
+        Arc::new(client(&args.reach, |_| {})?.outwaiting_rate_limits()),
+        parse_bucket(&args.bucket)?,
+        options,
+    );
     let (mut left, mut has_started) = (args.count.map_or(usize::MAX, |count| count as usize), false);
     while left > 0 {
         let page = next_item(&mut pages, has_started && !args.once).await?;

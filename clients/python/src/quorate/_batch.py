@@ -85,6 +85,7 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
     repeats = {index for index, document in pending.items() if document.pop("repeat", False)}
     first_attempts = {index: at for index, document in pending.items() if (at := document.pop("first_attempt_at", 0))}
     attempt, deadline = 0, time.monotonic() + timeout
+    rate_limited = 0
     while True:
         attempt += 1
         documents = list(pending.values())
@@ -120,7 +121,11 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
             attempt, deadline = 0, time.monotonic() + timeout
         elif should_leave:
             bucket.nodes.leave(node)
-        delay = max(delays.values()) + backoff(attempt)
+        elif bucket.nodes.max_attempts > 1:
+            # A rate limit costs time, but no attempt.
+            attempt -= 1
+            rate_limited += 1
+        delay = max(delays.values()) + backoff(attempt + rate_limited)
         if attempt >= bucket.nodes.max_attempts or time.monotonic() + delay >= deadline:
             break
         pending = {index: pending[index] for index in delays}

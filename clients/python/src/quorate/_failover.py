@@ -7,7 +7,8 @@ remaining time, which leaves the rest for them if its node is frozen.
 After an attempt that may have been applied, a write carries its age, so that a key which has forgotten that attempt
 does not apply it again.
 
-A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
+A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node. That
+costs time, but no attempt.
 """
 
 import math
@@ -115,7 +116,7 @@ class Nodes:
         while True:
             attempts += 1
             started = time.monotonic()
-            can_fail_over = attempts - rate_limited < count and attempts < self.max_attempts
+            can_fail_over = attempts < count and attempts < self.max_attempts
             limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
             retry_age = started - began if may_apply or request.first_attempt_at else None
             reply = yield Send(self._build(node, request, limit, retry_age))
@@ -135,6 +136,8 @@ class Nodes:
             if failure.code is ErrorCode.RATE_LIMITED:
                 ready_at[node] = now + failure.retry_after + backoff(rate_limited)
                 rate_limited += 1
+                if self.max_attempts > 1:
+                    attempts -= 1
             else:
                 if failure.is_transient:
                     self.leave(node)

@@ -21,7 +21,7 @@ Examples:
 
 const LIST: &str = "\
 Shows each bucket's settings, and then its statistics. KEYS and SIZE are estimates for one copy of the keys and values.
-The other columns cover the last minute; LIMITED counts the requests that max_rate or max_bytes refused.
+The other columns cover the last minute; LIMITED counts the requests that max_rate or max_bytes refused or delayed.
 
 Examples:
   quorate bucket list

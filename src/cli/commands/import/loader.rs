@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::progress::Progress;
 use super::row::{Expiry, Row, Version};
 use super::source::{BATCH_BYTES, Batch};
-use crate::client::{Client, is_worth_retrying};
+use crate::client::{Client, is_rate_limited, is_worth_retrying};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
     ContextToken, Error, ErrorCode, ErrorReason, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions,
@@ -88,6 +88,11 @@ impl Loader<'_> {
                 (last_progress, failures) = (clock.now(), 0);
             }
             if let Err(error) = result {
+                if is_rate_limited(&error) {
+                    clock.sleep(error.retry_after.unwrap_or(BACKOFF.base)).await;
+                    last_progress = clock.now();
+                    continue;
+                }
                 if !is_worth_retrying(&error) || clock.now().since(last_progress) >= self.retry_for {
                     if !self.can_skip_key(&error) {
                         return Err(error);
@@ -144,6 +149,7 @@ impl Loader<'_> {
         let began = clock.now();
         loop {
             let error = match request().await {
+                Err(error) if is_rate_limited(&error) => error,
                 Err(error) if is_worth_retrying(&error) && clock.now().since(began) < self.retry_for => error,
                 result => return result,
             };
@@ -203,7 +209,7 @@ impl Loader<'_> {
                 }
             }
         }
-        errors.into_iter().min_by_key(is_worth_retrying).map_or(Ok(()), Err)
+        errors.into_iter().min_by_key(|error| (is_worth_retrying(error), is_rate_limited(error))).map_or(Ok(()), Err)
     }
 
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
@@ -261,6 +267,10 @@ impl Loader<'_> {
 
 impl PendingRow {
     fn prepare_retry(&mut self, error: &Error, sent_at: Mono) {
+        // Reading again would use up the rate that the write needs.
+        if is_rate_limited(error) {
+            return;
+        }
         if self.row.updates.is_empty() {
             self.step = Step::Read;
         } else if error.outcome != Outcome::NotApplied {
