@@ -54,6 +54,10 @@ pub(crate) enum CommandError {
     Malformed(ValueType),
     #[error("ERR string exceeds maximum allowed size (the bucket's max_value)")]
     StringTooLong,
+    #[error("OOM the bucket has reached its max_bytes; delete keys or raise the limit")]
+    BucketFull,
+    #[error("ERR the script adds data to a bucket that has twice its max_bytes, so nothing was changed")]
+    BucketOverfull,
     /// A program that runs on one key has used another, and must run again as a transaction.
     #[error("ERR the request uses another key, so nothing was changed")]
     OtherKey,
@@ -96,7 +100,12 @@ impl CommandError {
     pub(super) const fn aborts_program(&self) -> bool {
         matches!(
             self,
-            Self::OtherKey | Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory | Self::ScriptTime
+            Self::OtherKey
+                | Self::BucketOverfull
+                | Self::ReplyTooLarge
+                | Self::TooManySteps
+                | Self::ScriptMemory
+                | Self::ScriptTime
         )
     }
 }

@@ -19,6 +19,7 @@ mod collection;
 mod commands;
 mod error;
 mod glob;
+mod growth;
 mod limits;
 mod number;
 mod outside;
@@ -41,6 +42,7 @@ pub(crate) use commands::{
 };
 pub(crate) use error::CommandError;
 pub(crate) use glob::{glob_matches, search_cost};
+pub(crate) use growth::Fullness;
 pub(crate) use limits::MAX_KEYS;
 pub(crate) use number::parse_integer;
 pub(crate) use outside::{Listings, Requests};

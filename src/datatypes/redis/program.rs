@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::collection::paged::tree_of;
 use super::commands::{Access, Command, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
+use super::growth::Fullness;
 use super::outside::{Listings, Requests};
 use super::reply::{Protocol, Reply};
 pub(crate) use super::slot::Context;
@@ -35,6 +36,8 @@ pub(crate) struct Program {
     pub(crate) seed: u64,
     /// The bytes of output that the caller has memory for. A proposer before 0.4.0 ignores it.
     pub(crate) room: Option<u64>,
+    /// The limit on what scripts may add. It is not sent to a proposer, so in a full bucket they run as transactions.
+    pub(crate) fullness: Fullness,
 }
 
 /// Size of a value from which decoding it takes about as long as moving the work to another thread.
@@ -78,7 +81,7 @@ pub(crate) fn may_be_cancelled(output: &[u8]) -> bool {
 impl Program {
     /// Creates a program of one command.
     pub(crate) fn single(command: Vec<Bytes>, protocol: Protocol, seed: u64) -> Self {
-        Self { commands: vec![command], protocol, watched: None, seed, room: None }
+        Self { commands: vec![command], protocol, watched: None, seed, room: None, fullness: Fullness::HasRoom }
     }
 
     /// Returns whether no command can change the key, so that [`Program::read`] can run the program.
@@ -197,17 +200,23 @@ impl Program {
 
     fn execute_commands(&self, slot: &mut Slot<'_>) -> Result<Bytes, Bytes> {
         let mut output = Vec::new();
-        let mut scripts = Scripts::new(self.commands.len() > 1);
+        // An output that exceeds the room is only measured.
+        let mut dropped = 0;
+        let mut scripts = Scripts::new(self.commands.len() > 1, self.fullness);
         for args in &self.commands {
-            match Self::reply_to(args, slot, &mut scripts, output.len()) {
+            match Self::reply_to(args, slot, &mut scripts, dropped + output.len()) {
                 Ok(reply) => reply.encode(self.protocol, &mut output),
                 Err(CommandError::OtherKey) => return Err(OTHER_KEYS.into()),
                 Err(error) if error.aborts_program() => return Err(self.fail_all(error)),
                 Err(error) => Reply::from(error).encode(self.protocol, &mut output),
             }
+            if self.room.is_some_and(|room| (dropped + output.len()) as u64 > room) {
+                dropped += output.len();
+                output.clear();
+            }
         }
-        if self.room.is_some_and(|room| output.len() as u64 > room) {
-            return Err(format!("{NO_ROOM}{}", output.len()).into());
+        if dropped > 0 {
+            return Err(format!("{NO_ROOM}{dropped}").into());
         }
         Ok(output.into())
     }
@@ -238,7 +247,7 @@ struct Scripts;
 
 #[cfg(not(feature = "redis"))]
 impl Scripts {
-    const fn new(_: bool) -> Self {
+    const fn new(_: bool, _: Fullness) -> Self {
         Self
     }
 

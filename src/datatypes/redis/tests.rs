@@ -32,6 +32,7 @@ fn program(commands: &str) -> Program {
         watched: None,
         seed: 1,
         room: None,
+        fullness: super::Fullness::HasRoom,
     }
 }
 

@@ -193,6 +193,17 @@ impl View {
         self.set(id, value.map(|value| Entry { value, written_at: self.now, ..Entry::default() }));
     }
 
+    /// Returns whether this run's writes to the clients' keys are larger than the values that they replace.
+    pub(crate) fn grows_bucket(&self) -> bool {
+        let growth = |(id, new): (&ObjectId, &Option<Entry>)| {
+            let size = |entry: &Option<Entry>| {
+                entry.as_ref().map_or(0, |entry| (id.key.as_bytes().len() + entry.value.len()) as i64)
+            };
+            size(new) - self.known.get(id).map_or(0, |old| size(&old.entry))
+        };
+        self.writes.iter().filter(|(id, _)| id.bucket.parent().is_none()).map(growth).sum::<i64>() > 0
+    }
+
     /// Drops this run's writes. The keys still count as read.
     pub(crate) fn discard_writes(&mut self) {
         self.writes.clear();

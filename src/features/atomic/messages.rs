@@ -220,7 +220,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl From<Program> for WireProgram {
-    fn from(Program { commands, protocol, watched, seed, room }: Program) -> Self {
+    fn from(Program { commands, protocol, watched, seed, room, fullness: _ }: Program) -> Self {
         let commands = commands.into_iter().map(|args| WireCommand { args }).collect();
         Self { commands, resp3: protocol == Protocol::Resp3, watched: watched.map(Into::into), seed, room }
     }
@@ -230,7 +230,7 @@ impl From<WireProgram> for Program {
     fn from(WireProgram { commands, resp3, watched, seed, room }: WireProgram) -> Self {
         let commands = commands.into_iter().map(|command| command.args).collect();
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        Self { commands, protocol, watched: watched.map(Into::into), seed, room }
+        Self { commands, protocol, watched: watched.map(Into::into), seed, room, fullness: Default::default() }
     }
 }
 

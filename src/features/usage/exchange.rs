@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use super::Usage;
 use super::messages::{QuotaShare, Status};
+use crate::datatypes::redis::Fullness;
 use crate::dynamo::peers::Caller;
 use crate::kv::admin::GuardRails;
 use crate::kv::usage::{BucketLimits, Limited, Quota};
@@ -42,7 +43,7 @@ pub(super) struct State {
     next_repeat: Mono,
     /// The size of each such bucket in the cluster, as a share of its `max_bytes`.
     pub(super) quota_used: BTreeMap<Bucket, f64>,
-    full: BTreeSet<Bucket>,
+    full: BTreeMap<Bucket, Fullness>,
 }
 
 impl Usage {
@@ -119,9 +120,12 @@ impl Usage {
             let backing = self.cache.bucket(bucket).and_then(|cache| cache.backing().cloned());
             let backing_rate =
                 backing.as_ref().and_then(|store| Some((store.clone(), state.guard_rails.get(store)?.max_rate?)));
-            let stored = Some(backing.unwrap_or_else(|| bucket.clone())).filter(|stored| state.full.contains(stored));
-            let quota = |bucket| Some(Quota { max_bytes: state.guard_rails.get(&bucket)?.max_bytes?, bucket });
-            BucketLimits { max_rate: guard_rails.max_rate, backing_rate, reached: stored.and_then(quota) }
+            let stored = backing.unwrap_or_else(|| bucket.clone());
+            let quota = |bucket| {
+                let fullness = *state.full.get(&bucket)?;
+                Some(Quota { max_bytes: state.guard_rails.get(&bucket)?.max_bytes?, fullness, bucket })
+            };
+            BucketLimits { max_rate: guard_rails.max_rate, backing_rate, reached: quota(stored) }
         };
         state.guard_rails.iter().map(|(bucket, guard_rails)| (bucket.clone(), limits(bucket, guard_rails))).collect()
     }
@@ -143,12 +147,12 @@ impl State {
         self.guard_rails.iter().filter_map(|(bucket, guard_rails)| Some((bucket, guard_rails.max_bytes?)))
     }
 
-    fn others_demand(&self, limited: Limited, name: &str, now: Mono) -> f64 {
+    fn others_demand(&self, limited: Limited, name: &str, now: Mono) -> Vec<f64> {
         let demand = |Heard { status, .. }: &Heard| match limited {
             Limited::Bucket => status.bucket_demand.get(name).copied(),
             Limited::Token => status.token_demand.get(name).copied(),
         };
-        self.heard.values().filter(|heard| now.since(heard.at) < DEMAND_LIFETIME).filter_map(demand).sum()
+        self.heard.values().filter(|heard| now.since(heard.at) < DEMAND_LIFETIME).filter_map(demand).collect()
     }
 
     /// Returns whether the set of full buckets has changed.
@@ -168,7 +172,8 @@ impl State {
             (bucket.clone(), bytes / max_bytes as f64)
         };
         self.quota_used = self.quotas().map(used).collect();
-        let full = self.quota_used.iter().filter(|(_, used)| **used >= 1.0).map(|(bucket, _)| bucket.clone()).collect();
+        let all = self.quota_used.iter().map(|(bucket, used)| (bucket.clone(), Fullness::of_share(*used)));
+        let full = all.filter(|(_, fullness)| *fullness != Fullness::HasRoom).collect();
         std::mem::replace(&mut self.full, full) != self.full
     }
 }

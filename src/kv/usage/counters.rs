@@ -55,6 +55,11 @@ impl Counters {
         requests.fetch_add(counted.requests, Relaxed);
     }
 
+    /// Counts the wait of a request for a `max_rate`. The request itself is counted when it ends.
+    pub(super) fn add_delayed(&self) {
+        self.limited.fetch_add(1, Relaxed);
+    }
+
     /// Moves the counts since the last call into the window, and returns them.
     pub(super) fn collect(&self, now: Mono) -> Option<RequestTotals> {
         if self.reads.load(Relaxed) == 0 && self.writes.load(Relaxed) == 0 {

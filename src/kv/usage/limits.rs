@@ -1,10 +1,13 @@
 //! Enforces `max_rate` and `max_bytes` on one node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Effect;
+use crate::datatypes::redis::Fullness;
 use crate::kv::{Error, ErrorCode, ErrorReason};
+use crate::platform::env::Clock;
 use crate::platform::request::Client;
 use crate::protocol::pacing::SharedRate;
 use crate::protocol::types::sync::Mutex;
@@ -26,6 +29,18 @@ pub(crate) enum Limited {
 pub(crate) struct Quota {
     pub(crate) bucket: Bucket,
     pub(crate) max_bytes: u64,
+    pub(crate) fullness: Fullness,
+}
+
+impl Quota {
+    pub(crate) fn error(&self) -> Error {
+        let Self { bucket, max_bytes, .. } = self;
+        let detail = format!(
+            "bucket {bucket} has reached its max_bytes of {max_bytes}, so nothing was written; delete keys or raise \
+             the limit"
+        );
+        Error::refused(ErrorCode::DiskFull, detail).with_reason(ErrorReason::BucketFull)
+    }
 }
 
 /// The limits that apply to a bucket's requests now.
@@ -40,67 +55,125 @@ pub(crate) struct BucketLimits {
 
 impl BucketLimits {
     pub(super) const NONE: Self = Self { max_rate: None, backing_rate: None, reached: None };
+
+    /// Returns the checks of a request in order. A full bucket is an error.
+    pub(super) fn checks<'a>(
+        &'a self,
+        client: &'a Client,
+        bucket: &'a Bucket,
+        effect: Effect,
+    ) -> [Option<Result<Rate<'a>, Error>>; 4] {
+        let of_bucket = |bucket: &'a Bucket, limit| Ok(Rate { limited: Limited::Bucket, name: bucket.as_str(), limit });
+        let of_token = client
+            .token
+            .as_ref()
+            .and_then(|token| Some(Rate { limited: Limited::Token, name: &token.name, limit: token.max_rate?.get() }));
+        let backing = self.backing_rate.as_ref().filter(|_| effect != Effect::Read);
+        [
+            // The token comes first, so that its excess does not use up the rate of a bucket that others share.
+            of_token.map(Ok),
+            self.reached.as_ref().filter(|_| effect == Effect::Write).map(|quota| Err(quota.error())),
+            self.max_rate.map(|limit| of_bucket(bucket, limit)),
+            backing.map(|(backing, limit)| of_bucket(backing, *limit)),
+        ]
+    }
+}
+
+/// The `max_rate` of one token or bucket.
+#[derive(Clone, Copy)]
+pub(super) struct Rate<'a> {
+    limited: Limited,
+    name: &'a str,
+    limit: u64,
+}
+
+impl Rate<'_> {
+    pub(super) fn error(self, wait: Duration) -> Error {
+        let Self { limited, name, limit } = self;
+        let kind = if limited == Limited::Token { "token" } else { "bucket" };
+        let detail = format!("{kind} {name} is over its max_rate of {limit} requests per second; retry later");
+        let error = Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::RateLimited);
+        Error { retry_after: Some(wait.max(MIN_RETRY_DELAY)), ..error }
+    }
+}
+
+struct RateState {
+    shared: SharedRate,
+    /// A fair lock. Each waiting request has a reference, and the first has the lock.
+    queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl RateState {
+    fn has_waiters(&self) -> bool {
+        Arc::strong_count(&self.queue) > 1
+    }
+
+    fn take(&mut self, now: Mono) -> Result<(), Duration> {
+        if self.has_waiters() { Err(MIN_RETRY_DELAY) } else { self.shared.take(now) }
+    }
 }
 
 /// The rate limits that have had requests lately, by [`Limited`] and name.
 #[derive(Default)]
-pub(super) struct Limiter([Mutex<BTreeMap<String, SharedRate>>; 2]);
+pub(super) struct Limiter([Mutex<BTreeMap<String, RateState>>; 2]);
 
 impl Limiter {
-    pub(super) fn admit(
+    fn with_state<T>(&self, rate: Rate<'_>, now: Mono, apply: impl FnOnce(&mut RateState) -> T) -> T {
+        let mut states = self.0[rate.limited as usize].lock();
+        if let Some(state) = states.get_mut(rate.name).filter(|state| state.shared.has_limit(rate.limit)) {
+            return apply(state);
+        }
+        let queue = states.remove(rate.name).map(|state| state.queue).unwrap_or_default();
+        let state = RateState { shared: SharedRate::new(rate.limit, now), queue };
+        apply(states.entry(rate.name.to_owned()).or_insert(state))
+    }
+
+    /// Admits or refuses a request that cannot wait.
+    pub(super) fn take(&self, rate: Rate<'_>, now: Mono) -> Result<(), Error> {
+        let wait = self.with_state(rate, now, |state| state.take(now).err().filter(|_| !state.shared.pass()));
+        wait.map_or(Ok(()), |wait| Err(rate.error(wait)))
+    }
+
+    /// Admits a request after those that already wait.
+    pub(super) async fn take_in_order(&self, rate: Rate<'_>, clock: &dyn Clock) -> Admitted {
+        let now = clock.now();
+        let queue = self.with_state(rate, now, |state| state.take(now).is_err().then(|| Arc::clone(&state.queue)));
+        let Some(queue) = queue else { return Admitted::AtOnce };
+        let _first = queue.lock().await;
+        // A later request may have brought a new limit, which this one must not replace.
+        let states = &self.0[rate.limited as usize];
+        let time_to_wait = || states.lock().get_mut(rate.name)?.shared.take_after_wait(clock.now()).err();
+        while let Some(wait) = time_to_wait() {
+            clock.sleep(wait.clamp(Duration::from_millis(1), MIN_RETRY_DELAY)).await;
+        }
+        Admitted::AfterWait
+    }
+
+    /// Adjusts each rate to the demands on the other nodes, and returns the demand on this one.
+    pub(super) fn rebalance(
         &self,
-        client: &Client,
-        bucket: &Bucket,
-        limits: &BucketLimits,
-        effect: Effect,
         now: Mono,
-    ) -> Result<(), Error> {
-        // The token comes first, so that its excess does not use up the rate of a bucket that others share.
-        if let Some((token, limit)) = client.token.as_ref().and_then(|token| Some((token, token.max_rate?.get()))) {
-            self.take(Limited::Token, &token.name, limit, now)?;
-        }
-        if let Some(Quota { bucket, max_bytes }) = limits.reached.as_ref().filter(|_| effect == Effect::Write) {
-            let detail = format!(
-                "bucket {bucket} has reached its max_bytes of {max_bytes}, so nothing was written; delete keys or raise \
-                 the limit"
-            );
-            return Err(Error::refused(ErrorCode::DiskFull, detail).with_reason(ErrorReason::BucketFull));
-        }
-        limits.max_rate.map_or(Ok(()), |limit| self.take(Limited::Bucket, bucket.as_str(), limit, now))?;
-        let backing = limits.backing_rate.as_ref().filter(|_| effect != Effect::Read);
-        backing.map_or(Ok(()), |(backing, limit)| self.take(Limited::Bucket, backing.as_str(), *limit, now))
-    }
-
-    fn take(&self, limited: Limited, name: &str, limit: u64, now: Mono) -> Result<(), Error> {
-        let mut rates = self.0[limited as usize].lock();
-        let taken = match rates.get_mut(name).filter(|rate| rate.has_limit(limit)) {
-            Some(rate) => rate.take(now),
-            None => {
-                let mut rate = SharedRate::new(limit, now);
-                let taken = rate.take(now);
-                rates.insert(name.to_owned(), rate);
-                taken
-            }
-        };
-        drop(rates);
-        taken.map_err(|wait| {
-            let kind = if limited == Limited::Token { "token" } else { "bucket" };
-            let detail = format!("{kind} {name} is over its max_rate of {limit} requests per second; retry later");
-            let error = Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::RateLimited);
-            Error { retry_after: Some(wait.max(MIN_RETRY_DELAY)), ..error }
-        })
-    }
-
-    /// Adjusts each rate to the demand on the other nodes, and returns the demand on this one.
-    pub(super) fn rebalance(&self, now: Mono, others: impl Fn(Limited, &str) -> f64) -> Vec<(Limited, String, f64)> {
+        others: impl Fn(Limited, &str) -> Vec<f64>,
+    ) -> Vec<(Limited, String, f64)> {
         let mut demands = Vec::new();
         for limited in [Limited::Bucket, Limited::Token] {
-            self.0[limited as usize].lock().retain(|name, rate| {
-                let own = rate.rebalance(now, others(limited, name));
+            self.0[limited as usize].lock().retain(|name, state| {
+                let others = others(limited, name);
+                let own = match state.has_waiters() {
+                    true => state.shared.rebalance_with_waiters(now, &others),
+                    false => state.shared.rebalance(now, others.iter().sum()),
+                };
                 demands.extend((own > 0.0).then(|| (limited, name.clone(), own)));
-                !rate.is_idle()
+                state.has_waiters() || !state.shared.is_idle()
             });
         }
         demands
     }
+}
+
+/// The way in which a request has passed its rate limits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Admitted {
+    AtOnce,
+    AfterWait,
 }

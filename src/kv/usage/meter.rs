@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 
 use super::counters::{Counted, Counters, Verdict};
 use super::hot::{HotRow, HotSpots, Sample, slot_of, window_start};
-use super::limits::{BucketLimits, Limited, Limiter};
+use super::limits::{Admitted, BucketLimits, Limited, Limiter, Quota};
 use super::{Effect, Request, Target};
 use crate::kv::Error;
 use crate::platform::env::Env;
@@ -103,8 +103,41 @@ impl Meter {
         }
         let table = self.table.load();
         let limits = table.buckets.get(&request.bucket).map_or(const { &BucketLimits::NONE }, |entry| &entry.limits);
-        let admitted = self.limiter.admit(client, &request.bucket, limits, request.effect, self.env.clock.now());
+        let mut checks = limits.checks(client, &request.bucket, request.effect).into_iter().flatten();
+        let admitted = checks.try_for_each(|rate| self.limiter.take(rate?, self.env.clock.now()));
         admitted.inspect_err(|_| self.record(client, request, Verdict::Limited, 0, None))
+    }
+
+    /// Like [`Self::admit`], but waits for a `max_rate` until `timeout` completes.
+    pub(crate) async fn admit_or_wait(
+        &self,
+        client: &Client,
+        request: &Request,
+        timeout: impl Future<Output = ()>,
+    ) -> Result<Admitted, Error> {
+        let limits = self.table.load().buckets.get(&request.bucket).map(|entry| entry.limits.clone());
+        let limits = limits.unwrap_or_default();
+        let count_refusal = |_: &Error| self.record(client, request, Verdict::Limited, 0, None);
+        let mut timeout = std::pin::pin!(timeout);
+        let mut admitted = Admitted::AtOnce;
+        for check in limits.checks(client, &request.bucket, request.effect) {
+            let Some(rate) = check.transpose().inspect_err(count_refusal)? else { continue };
+            let taken = tokio::select! {
+                biased;
+                taken = self.limiter.take_in_order(rate, &*self.env.clock) => Ok(taken),
+                () = &mut timeout => Err(rate.error(Duration::ZERO)),
+            };
+            admitted = admitted.max(taken.inspect_err(count_refusal)?);
+        }
+        if admitted == Admitted::AfterWait {
+            self.table.load().buckets.get(&request.bucket).map_or(&self.others, |entry| &entry.counters).add_delayed();
+        }
+        Ok(admitted)
+    }
+
+    /// Returns the `max_bytes` that a bucket has reached.
+    pub(crate) fn reached_quota(&self, bucket: &Bucket) -> Option<Quota> {
+        self.has_limits.load(Relaxed).then(|| self.table.load().buckets.get(bucket)?.limits.reached.clone())?
     }
 
     /// Counts a request whose response had `received` bytes.
@@ -190,7 +223,7 @@ impl Meter {
     }
 
     /// Adjusts each rate to the demand on the other nodes, and returns the demand on this one.
-    pub(crate) fn rebalance(&self, others: impl Fn(Limited, &str) -> f64) -> Vec<(Limited, String, f64)> {
+    pub(crate) fn rebalance(&self, others: impl Fn(Limited, &str) -> Vec<f64>) -> Vec<(Limited, String, f64)> {
         self.limiter.rebalance(self.env.clock.now(), others)
     }
 

@@ -8,7 +8,7 @@ use tracing::{Instrument, Span, warn};
 
 use super::counters::Verdict;
 use super::{Effect, Meter, Request, Target};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Blocking;
 use crate::platform::metrics::OutcomeLabel;
 use crate::platform::request::{
@@ -19,6 +19,8 @@ use crate::protocol::types::{Mono, Trace, TraceId};
 
 /// The released name of the log, which log filters refer to.
 pub(crate) const SLOW_LOG: &str = "quorate::node::slow_log";
+/// The kind of a failure that counts as limited, and not as an error.
+const BUCKET_FULL: &str = "bucket_full";
 /// Logged keys are truncated to this length.
 const MAX_KEY_BYTES: usize = 64;
 
@@ -42,7 +44,10 @@ impl<'a> Ended<'a> {
             Outcome::NotApplied => OutcomeLabel::NotApplied,
             Outcome::Unknown | Outcome::Applied => OutcomeLabel::Unknown,
         };
-        let kind = (error.code != ErrorCode::PreconditionFailed).then_some(error.code.as_str());
+        let kind = match error.reason() {
+            Some(ErrorReason::BucketFull) => Some(BUCKET_FULL),
+            _ => (error.code != ErrorCode::PreconditionFailed).then_some(error.code.as_str()),
+        };
         Self { outcome, received: 0, error: kind, problem: Some(error) }
     }
 }
@@ -116,7 +121,11 @@ impl<'a> Metered<'a> {
 
     /// Counts a request that ran as a part of this one, which has finished.
     pub(crate) fn record(&self, request: &Request, ended: &Ended<'_>) {
-        let verdict = if ended.error.is_some() { Verdict::Failed } else { Verdict::Served };
+        let verdict = match ended.error {
+            None => Verdict::Served,
+            Some(BUCKET_FULL) => Verdict::Limited,
+            Some(_) => Verdict::Failed,
+        };
         let took_us = self.ended.filter(|_| request.wait.is_zero()).map(|at| at.0.saturating_sub(self.began.0));
         self.meter.record(&self.client, request, verdict, ended.received, took_us);
     }

@@ -16,6 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(crate) use hot::{Dimension, HotRow, WINDOW};
+#[cfg(feature = "redis")]
+pub(crate) use limits::Admitted;
 #[cfg(feature = "http")]
 pub(crate) use limits::MIN_RETRY_DELAY;
 pub(crate) use limits::{BucketLimits, Limited, Quota};
@@ -34,6 +36,8 @@ pub(crate) enum Effect {
     Read,
     /// A write that cannot add data, and so is allowed in a full bucket.
     Remove,
+    /// A write whose growth is checked as it runs, against the values that it replaces.
+    Replace,
     Write,
 }
 
@@ -86,12 +90,24 @@ pub(crate) struct Request {
     pub(crate) level: Option<crate::protocol::quorum::Level>,
     /// Time for which the client asked to wait for a change.
     pub(crate) wait: Duration,
+    /// Time for which the request waits for a `max_rate` before it is refused.
+    pub(crate) max_delay: Duration,
     pub(crate) trace: Option<Trace>,
 }
 
 impl Request {
     pub(crate) fn new(verb: &'static str, effect: Effect, bucket: &Bucket, target: Target) -> Self {
         let sent = target.keys().iter().map(Bytes::len).sum();
-        Self { verb, effect, bucket: bucket.clone(), target, sent, level: None, wait: Duration::ZERO, trace: None }
+        Self {
+            verb,
+            effect,
+            bucket: bucket.clone(),
+            target,
+            sent,
+            level: None,
+            wait: Duration::ZERO,
+            max_delay: Duration::ZERO,
+            trace: None,
+        }
     }
 }

@@ -26,7 +26,7 @@ pub struct BucketStatistics {
     pub writes: u64,
     /// Requests that failed. A missing key, a failed condition and a limit are no errors.
     pub errors: u64,
-    /// Requests that `max_rate` or `max_bytes` refused.
+    /// Requests that `max_rate` or `max_bytes` refused or delayed.
     pub limited: u64,
     /// Median latency in microseconds, within a factor of two.
     pub p50_us: Option<u64>,

@@ -41,7 +41,15 @@ impl Kv for Node {
 
     fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         let metric = Some(Metric::Write(request.options.w));
-        observe(&self.inner.state, describe::write(&request), metric, request.options.explain, move |trace| {
+        let clock = &self.inner.state.env.clock;
+        let described = describe::write(&request);
+        let max_delay = described.max_delay;
+        let arrived = (!max_delay.is_zero()).then(|| clock.now());
+        observe(&self.inner.state, described, metric, request.options.explain, move |trace| {
+            if let Some(delay) = arrived.map(|at| clock.now().since(at)) {
+                request.options.timeout -= delay.min(max_delay);
+                request.add_delay(delay);
+            }
             request.options.trace = trace;
             Box::pin(self.inner.requests.write(request))
         })

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::cache::check_cached_operation;
 use super::elements;
 use super::fleet_gate::StoreAccess;
+use super::growth::check_replacement;
 use super::observation::{Metric, Observation};
 use super::store::with_trace_id;
 use crate::datatypes::atomic::{Action, Applied, Operation, Register};
@@ -89,10 +90,11 @@ impl AtomicRequests {
 
     pub(crate) async fn write(
         &self,
-        request: WriteRequest,
+        mut request: WriteRequest,
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
         self.node.ensure_serving()?;
+        check_replacement(self, &mut request).await?;
         let (id, options) = (&request.id, &request.options);
         if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
             reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;

@@ -1,5 +1,7 @@
 //! Describes requests and their responses for the node's [`Meter`](crate::kv::usage::Meter).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::datatypes::atomic::Applied;
@@ -9,13 +11,16 @@ use crate::kv::cache::CacheRead;
 use crate::kv::transaction::{KeyOperation, TransactionAnswer, TransactionRequest};
 use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
-    ChangePage, ElementPage, ListCursor, ListOptions, ListRange, Patch, RangePage, ReadAnswer, ReadOptions,
+    ChangePage, Condition, ElementPage, ListCursor, ListOptions, ListRange, Patch, RangePage, ReadAnswer, ReadOptions,
     SiblingView, WriteAnswer, WriteRequest,
 };
 use crate::node::state::NodeState;
 use crate::platform::metrics::OutcomeLabel;
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::{Bucket, ObjectId};
+
+/// Longest wait of a compare-and-set for a `max_rate`. Refusing it at once would let other clients' load end a lock.
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of a request, as the meter sees it.
 pub(crate) trait Response: Send + 'static {
@@ -42,16 +47,24 @@ pub(crate) fn read(id: &ObjectId, options: &ReadOptions) -> Request {
 }
 
 pub(crate) fn write(request: &WriteRequest) -> Request {
+    let has_version = matches!(request.condition, Some(Condition::Version(_)));
+    let max_delay = if has_version { MAX_DELAY.min(request.options.timeout / 2) } else { Duration::ZERO };
     let (verb, effect, bytes) = match (&request.patch, &request.value) {
         (Some(Patch::Update(update)), _) => {
             ("patch", if update.adds() { Effect::Write } else { Effect::Remove }, update.size() as usize)
         }
         (Some(Patch::Increment(_)), _) => ("patch", Effect::Write, 0),
-        (None, Some(value)) => ("put", Effect::Write, value.bytes.len()),
+        (None, Some(value)) => ("put", if has_version { Effect::Replace } else { Effect::Write }, value.bytes.len()),
         (None, None) => ("delete", Effect::Remove, 0),
     };
     let on_key = on_key(verb, effect, &request.id);
-    Request { sent: on_key.sent + bytes, level: Some(request.options.w), trace: request.options.trace, ..on_key }
+    Request {
+        sent: on_key.sent + bytes,
+        level: Some(request.options.w),
+        max_delay,
+        trace: request.options.trace,
+        ..on_key
+    }
 }
 
 pub(crate) fn list(node: &NodeState, bucket: &Bucket, range: &ListRange, options: &ListOptions) -> Request {
@@ -66,8 +79,8 @@ pub(crate) fn transaction(request: &TransactionRequest) -> Request {
         let (own, bytes) = match operation {
             KeyOperation::Get => (Effect::Read, 0),
             KeyOperation::Delete => (Effect::Remove, 0),
-            KeyOperation::Put(value, _) => (Effect::Write, value.bytes.len()),
-            KeyOperation::Increment(..) => (Effect::Write, 0),
+            KeyOperation::Put(value, _) => (Effect::Replace, value.bytes.len()),
+            KeyOperation::Increment(..) => (Effect::Replace, 0),
         };
         effect = effect.max(own);
         sent += key.as_bytes().len() + bytes;

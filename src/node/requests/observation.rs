@@ -41,7 +41,13 @@ pub(crate) fn observe<'a, T: Response>(
     Box::pin(async move {
         let logged = is_on().then(|| (request.verb, request.bucket.clone()));
         let mut observation = Observation::new(node);
-        let trace = observation.begin(request, metric)?;
+        let mut context = RequestContext::current();
+        let meter = &node.usage.meter;
+        if !request.max_delay.is_zero() && context.metering == Metering::New && meter.may_refuse(&context.client) {
+            Box::pin(meter.admit_or_wait(&context.client, &request, node.env.clock.sleep(request.max_delay))).await?;
+            context.metering = Metering::Admitted;
+        }
+        let trace = observation.begin(context, request, metric)?;
         let mut work = run(trace);
         if let Some(((verb, bucket), trace)) = logged.zip(trace) {
             work = Box::pin(RequestSpan::to_client(&node.env, trace.id, verb, &bucket).run(work));
@@ -81,9 +87,13 @@ impl<'a> Observation<'a> {
     }
 
     /// Admits a request, and returns the trace of its operations.
-    fn begin(&mut self, request: Request, metric: Option<Metric>) -> Result<Option<Trace>, Error> {
+    fn begin(
+        &mut self,
+        context: RequestContext,
+        request: Request,
+        metric: Option<Metric>,
+    ) -> Result<Option<Trace>, Error> {
         let meter = &*self.node.usage.meter;
-        let context = RequestContext::current();
         match context.metering {
             Metering::New => meter.admit(&context.client, &request)?,
             Metering::Admitted | Metering::Continued => {}

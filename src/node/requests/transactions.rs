@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::atomic::AtomicRequests;
 use super::fleet_gate::StoreAccess;
+use super::growth::WithinQuota;
 use super::retry;
 use crate::features::transactions::{self, Registers, Timing};
 use crate::kv::atomic::{Body, Output};
@@ -62,6 +63,9 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         durable: request.durable,
         trace: request.trace,
     };
-    let answer = plan.answer(run(atomic, bucket, &plan, options).await?);
+    let body = WithinQuota::new(&plan, atomic.node.usage.meter.reached_quota(bucket));
+    let output = run(atomic, bucket, &body, options).await?;
+    body.check()?;
+    let answer = plan.answer(output);
     answer.map_err(|error| if request.retry_age.is_none() { error.for_delayed_write() } else { error })
 }

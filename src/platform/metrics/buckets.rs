@@ -27,7 +27,7 @@ pub(crate) struct RequestTotals {
     /// The reads and writes that failed.
     #[prost(uint64, tag = "3")]
     pub(crate) errors: u64,
-    /// The reads and writes that `max_rate` or `max_bytes` refused. They are no errors.
+    /// The reads and writes that `max_rate` or `max_bytes` refused or delayed. They are no errors.
     #[prost(uint64, tag = "4")]
     pub(crate) limited: u64,
     /// Bytes of the keys and values in requests and responses.
@@ -144,7 +144,7 @@ const FAMILIES: [(&str, &str, MetricType, Encode); 8] = [
     ),
     (
         "bucket_limited",
-        "Reads and writes that `max_rate` or `max_bytes` refused, by bucket.",
+        "Reads and writes that `max_rate` or `max_bytes` refused or delayed, by bucket.",
         MetricType::Counter,
         |series, encoder| counter(series.requests.limited, encoder),
     ),

@@ -23,12 +23,14 @@ pub(crate) struct SharedRate {
     refilled: Mono,
     /// The start of each recent interval between two rebalances, and the requests in it.
     intervals: VecDeque<(Mono, u64)>,
+    /// The number of requests that may pass those that wait. Each that has waited adds one.
+    passes: f64,
 }
 
 impl SharedRate {
     pub(crate) fn new(limit: u64, now: Mono) -> Self {
         let limit = limit as f64;
-        Self { limit, share: limit, tokens: limit, refilled: now, intervals: [(now, 0)].into() }
+        Self { limit, share: limit, tokens: limit, refilled: now, intervals: [(now, 0)].into(), passes: 0.0 }
     }
 
     pub(crate) fn has_limit(&self, limit: u64) -> bool {
@@ -45,6 +47,30 @@ impl SharedRate {
         }
         self.tokens -= 1.0;
         Ok(())
+    }
+
+    /// Like [`Self::take`], for the first of the requests that wait.
+    pub(crate) fn take_after_wait(&mut self, now: Mono) -> Result<(), Duration> {
+        self.take(now).inspect(|()| self.passes = (self.passes + 1.0).min((self.share / 2.0).max(1.0)))
+    }
+
+    /// Admits a request that cannot wait, if it has a pass. It borrows its token, since waiting requests leave none.
+    pub(crate) fn pass(&mut self) -> bool {
+        let has_pass = self.passes >= 1.0;
+        if has_pass {
+            self.passes -= 1.0;
+            self.tokens -= 1.0;
+        }
+        has_pass
+    }
+
+    /// Like [`Self::rebalance`], while requests wait here. Their clients send no more meanwhile, so the measured demand
+    /// would lose against clients that keep being refused.
+    pub(crate) fn rebalance_with_waiters(&mut self, now: Mono, others: &[f64]) -> f64 {
+        let least = others.iter().fold(self.limit, |least, other| least.max(other / 2.0));
+        let own = self.measure_demand(now).max(least);
+        self.set_share(own, own + others.iter().sum::<f64>());
+        own
     }
 
     /// Adjusts this node's share to the demand of the `others`, and returns its own. Call it a few times a second.

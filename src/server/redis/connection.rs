@@ -104,7 +104,8 @@ impl<Io: Stream> Served<'_, Io> {
         let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
         // The limits and the right to read are checked again after any command but a cache hit.
         let (mut limits, mut hits) = (limits_of(session), LocalHits::default());
-        session.has_served = false;
+        session.has_served &= std::mem::take(&mut session.was_delayed);
+        presence.set_backlog(input.len());
         let ended = loop {
             if !output.has_capacity() {
                 break Ok(InputState::Blocked);
@@ -139,6 +140,10 @@ impl<Io: Stream> Served<'_, Io> {
             if session.waiter.is_some() {
                 break Ok(InputState::Incomplete);
             }
+            // The replies so far are sent, so that a slowed pipeline does not reach its client's read timeout.
+            if session.was_delayed && consumed < input.len() {
+                break Ok(InputState::Blocked);
+            }
             limits = limits_of(session);
         };
         hits.flush(session);
@@ -151,6 +156,7 @@ impl<Io: Stream> Served<'_, Io> {
             output.push(&protocol_error_reply(session, error), session.protocol);
             InputState::Ended
         });
+        self.session.was_delayed &= self.socket.state == InputState::Blocked;
         self.socket.consume(consumed, &self.session);
         self.socket.input.extend_from_slice(&ahead);
         !ahead.is_empty()

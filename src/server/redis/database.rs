@@ -17,7 +17,7 @@ use super::{across_keys, combine, outage};
 use crate::datatypes::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{
-    Access, Context, Probe, Program, Protocol, Reply, Scope, lookup, needs_other_keys, paged, split_replies,
+    Access, Context, Fullness, Probe, Program, Protocol, Reply, Scope, lookup, needs_other_keys, paged, split_replies,
     to_redis_type,
 };
 use crate::datatypes::transactions::Backlogs;
@@ -247,6 +247,7 @@ impl Database<'_> {
         let size = calls.iter().map(|call| call.size() + call.args.len() * BYTES_PER_ARGUMENT).sum::<usize>();
         let key = key.filter(|_| size <= MAX_FORWARDED_BYTES || !self.has_transactions());
         let mut program = self.program(calls);
+        let key = key.filter(|_| program.fullness == Fullness::HasRoom || !program.has_script());
         let Some(key) = &key else { return self.transact(&program, watched).await };
         let own = watched.and_then(|watched| watched.get(key));
         program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
@@ -332,7 +333,8 @@ impl Database<'_> {
 
     fn program(&self, calls: Vec<Call>) -> Program {
         let (commands, seed) = (calls.into_iter().map(|call| call.args).collect(), self.server.env.entropy.u64());
-        Program { commands, protocol: self.protocol, watched: None, seed, room: None }
+        let fullness = self.server.meter.reached_quota(self.bucket).map_or(Fullness::HasRoom, |quota| quota.fullness);
+        Program { commands, protocol: self.protocol, watched: None, seed, room: None, fullness }
     }
 
     async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {

@@ -3,54 +3,23 @@
 //! Each command is admitted and counted once, however many operations it takes. Commands that run together, in a pipeline
 //! or a transaction, share one latency, one span and one line in the slow request log.
 
+use std::time::Duration;
+
 use futures_util::future::Either;
 
 use super::failure::Failure;
+use super::outage;
 use super::server::Server;
 use super::session::{Call, Session};
-use crate::datatypes::redis::{Access, Reply};
-use crate::kv::usage::{Effect, Ended, Metered, Request, Target};
+use crate::datatypes::redis::{Access, Reply, Scope, Wait};
+use crate::kv::usage::{Admitted, Effect, Ended, Metered, Request, Target};
 use crate::kv::{Error, ErrorReason};
 use crate::platform::metrics::OutcomeLabel;
 use crate::platform::request::{Client, Timeline};
 
-/// The writes that a full bucket still accepts, because they remove data or let a consumer do so.
-const REMOVALS: [&str; 34] = [
-    "del",
-    "unlink",
-    "getdel",
-    "getex",
-    "expire",
-    "expireat",
-    "pexpire",
-    "pexpireat",
-    "persist",
-    "hdel",
-    "lpop",
-    "rpop",
-    "lmpop",
-    "blpop",
-    "brpop",
-    "blmpop",
-    "lrem",
-    "ltrim",
-    "spop",
-    "srem",
-    "zpopmin",
-    "zpopmax",
-    "zmpop",
-    "bzpopmin",
-    "bzpopmax",
-    "bzmpop",
-    "zrem",
-    "zremrangebylex",
-    "zremrangebyrank",
-    "zremrangebyscore",
-    "xack",
-    "xdel",
-    "xtrim",
-    "xreadgroup",
-];
+/// Time after which a command that waits for a `max_rate` is dropped if its client has left. A client may also close its
+/// side of the connection after a pipeline, and still expect it to run.
+const LEAVE_GRACE: Duration = Duration::from_secs(1);
 
 impl<'a> Session<'a> {
     /// Describes a command for the meter, unless it concerns only the connection or the node.
@@ -63,7 +32,8 @@ impl<'a> Session<'a> {
             Access::None => return None,
             access => {
                 let effect = match access {
-                    Access::Write if !REMOVALS.contains(&name) => Effect::Write,
+                    Access::Write if call.command.adds_data(&call.args) => Effect::Write,
+                    Access::Write if call.command.scope == Scope::Script => Effect::Replace,
                     Access::Write | Access::Manage => Effect::Remove,
                     Access::Read | Access::None => Effect::Read,
                 };
@@ -73,15 +43,25 @@ impl<'a> Session<'a> {
         Some(Request { sent: call.size() - call.args[0].len(), ..request })
     }
 
-    /// Checks the limits of the client's token and of the command's bucket. A transaction is checked once, at `EXEC`.
-    pub(super) fn check_limits(&self, call: &Call) -> Result<(), Failure> {
+    /// Checks the bucket's size, and waits for its rate and the token's. A transaction is checked once, at `EXEC`.
+    pub(super) async fn check_limits(&mut self, call: &Call) -> Result<(), Failure> {
         let (meter, client) = (&self.server.meter, Client::current());
         if !meter.may_refuse(&client) || self.transaction.queues(call) {
             return Ok(());
         }
         let strongest =
             self.describe_all(call).max_by_key(|request| (request.bucket == *self.bucket(), request.effect));
-        strongest.map_or(Ok(()), |request| meter.admit(&client, &request).map_err(Failure::of_limit))
+        let Some(request) = strongest else { return Ok(()) };
+        // A blocking command of a client that has left must take no element.
+        let is_blocking = Wait::of(call.command, &call.args).is_some();
+        let grace = if is_blocking { Duration::ZERO } else { LEAVE_GRACE };
+        let timeout = outage::until_abandoned(self.server, self.client, grace);
+        let admitted = Box::pin(meter.admit_or_wait(&client, &request, timeout)).await.map_err(Failure::of_limit)?;
+        self.was_delayed = admitted == Admitted::AfterWait;
+        if self.was_delayed && self.client.presence.has_left() {
+            return Err(Failure::TryAgain("the client left while its command waited for a max_rate".into()));
+        }
+        Ok(())
     }
 
     /// Starts timing a command outside a pipeline, or for `EXEC` the queued ones.
@@ -106,7 +86,7 @@ impl Failure {
     fn of_limit(error: Error) -> Self {
         match error.reason() {
             Some(ErrorReason::BucketFull) => Self::BucketFull(error.detail),
-            _ => Self::Declined(error.detail),
+            _ => Self::TryAgain(error.detail),
         }
     }
 }
@@ -177,17 +157,4 @@ fn ended<'a>(result: Result<Option<&Reply>, &'a Failure>) -> Ended<'a> {
         _ => (OutcomeLabel::NotApplied, Some("refused")),
     };
     Ended { outcome, received: 0, error, problem: Some(failure) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::datatypes::redis::all_commands;
-
-    #[test]
-    fn removals_are_write_commands() {
-        for name in REMOVALS {
-            assert!(all_commands().any(|command| command.name == name && command.access == Access::Write), "{name}");
-        }
-    }
 }

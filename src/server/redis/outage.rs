@@ -31,9 +31,19 @@ const MAX_READ_AHEAD_BYTES: usize = 64 << 10;
 pub(super) struct Presence {
     is_in_doubt: AtomicBool,
     has_left: AtomicBool,
+    /// Whether so much input is buffered that the waits for a `max_rate` must not add to it.
+    has_backlog: AtomicBool,
 }
 
 impl Presence {
+    pub(super) fn has_left(&self) -> bool {
+        self.has_left.load(Relaxed)
+    }
+
+    pub(super) fn set_backlog(&self, bytes: usize) {
+        self.has_backlog.store(bytes >= MAX_READ_AHEAD_BYTES, Relaxed);
+    }
+
     /// Runs commands. Once one is being repeated, it reads from the socket into `ahead`, since only that shows its end.
     pub(super) async fn watch(&self, io: &mut (impl AsyncRead + Unpin), ahead: &mut Vec<u8>, commands: impl Future) {
         let mut commands = pin!(commands);
@@ -49,6 +59,19 @@ impl Presence {
         })
         .await;
         self.is_in_doubt.store(false, Relaxed);
+    }
+}
+
+/// Completes when a command must stop waiting: at its timeout, in a drain, or after `grace` if its client has left.
+pub(super) async fn until_abandoned(server: &Server, client: &Client, grace: Duration) {
+    let clock = &server.env.clock;
+    let presence = &client.presence;
+    let began = clock.now();
+    let mut waited = Duration::ZERO;
+    while waited < server.timeout && !server.node.is_draining() && !presence.has_left() {
+        presence.is_in_doubt.store(waited >= grace && !presence.has_backlog.load(Relaxed), Relaxed);
+        clock.sleep(BACKOFF.cap.min(server.timeout - waited)).await;
+        waited = clock.now().since(began);
     }
 }
 

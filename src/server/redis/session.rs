@@ -82,6 +82,8 @@ pub(super) struct Session<'a> {
     pub(super) is_cut_off: bool,
     /// Whether the node has begun one of the commands that have arrived together.
     pub(super) has_served: bool,
+    /// Whether the last command has waited for a `max_rate`.
+    pub(super) was_delayed: bool,
 }
 
 impl<'a> Session<'a> {
@@ -103,6 +105,7 @@ impl<'a> Session<'a> {
             has_quit: false,
             is_cut_off: false,
             has_served: false,
+            was_delayed: false,
         }
     }
 
@@ -186,6 +189,13 @@ impl<'a> Session<'a> {
                     }
                 }
             }
+            // No later command may overtake one that has waited in vain.
+            Err(failure) if failure.is_outage() && !self.server.error_replies => {
+                Box::pin(pipeline.run(self, output)).await;
+                self.answer(vec![Err(failure)], output);
+                self.is_cut_off = true;
+                return;
+            }
             Err(failure) if is_exec => {
                 Box::pin(pipeline.run(self, output)).await;
                 self.transaction = Transaction::default();
@@ -245,7 +255,7 @@ impl<'a> Session<'a> {
     }
 
     /// Checks a command's form, rights, keys and limits. Outside a transaction, it also replaces a script's hash by its source.
-    async fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
+    async fn admit(&mut self, args: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
         let name = call.command.name;
@@ -258,7 +268,7 @@ impl<'a> Session<'a> {
             keys => keys.into_iter().flatten(),
         };
         keys.cloned().try_for_each(|key| Key::new(key).map(drop))?;
-        self.check_limits(&call)?;
+        self.check_limits(&call).await?;
         let resolves = call.command.scope == Scope::Script && !self.transaction.is_open();
         if resolves { Box::pin(self.server.scripts.resolve(call)).await } else { Ok(call) }
     }

@@ -28,7 +28,7 @@ const READ_BYTES: usize = 16 << 10;
 pub(super) enum InputState {
     /// The input holds no whole command, or one command waits.
     Incomplete,
-    /// The client has to read replies first.
+    /// Replies have to be sent first.
     Blocked,
     /// No more commands will run.
     Ended,

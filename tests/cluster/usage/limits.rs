@@ -40,26 +40,6 @@ async fn token_at_ten_times_its_limit_fails_no_request_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cached_redis_gets_are_limited_and_the_connection_stays_open() {
-    let _cpu = cpu::shared().await;
-    let mut cluster = Cluster::new();
-    cluster.set("node.redis.databases", "0=cache");
-    cluster.start().await;
-    cluster.create("", "cache", json!({"role": "cache", "ttl": "1h", "max_rate": 5})).await;
-    let mut redis = cluster.connect(0, "").await;
-    assert_eq!(redis.call("SET k v").await, "OK");
-    redis.send(&"GET k\r\n".repeat(200)).await.unwrap();
-    let mut refused = 0;
-    for _ in 0..200 {
-        let reply = redis.reply().await.unwrap();
-        assert!(reply == "v" || reply.starts_with("-TRYAGAIN bucket cache is over its max_rate of 5"), "{reply}");
-        refused += usize::from(reply != "v");
-    }
-    assert!((100..200).contains(&refused), "{refused}");
-    assert_eq!(redis.call("PING").await, "PONG");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_bucket_refuses_every_kind_of_write_but_removals_and_a_protected_one_keeps_its_data() {
     let _cpu = cpu::shared().await;
     let mut cluster = Cluster::new();

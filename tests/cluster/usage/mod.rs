@@ -1,6 +1,8 @@
 //! Bucket statistics, hot keys, guard rails, the slow log and traces, tested on real processes.
 
+mod full_buckets;
 mod limits;
+mod rates;
 mod slow_requests;
 mod spans;
 mod statistics;

@@ -22,6 +22,7 @@ use self::meter::Meter;
 use self::rand48::Rand48;
 use super::commands::{Access, Command, lookup, script_keys};
 use super::error::{CommandError, Outcome, excerpt};
+use super::growth::{Fullness, GrowthCheck};
 use super::limits::ALLOWANCE_PER_SCRIPT;
 use super::reply::Reply;
 use super::slot::Slot;
@@ -63,11 +64,12 @@ pub(super) struct Scripts {
     /// The interpreter of the last script.
     last: Option<Interpreter>,
     may_have_several: bool,
+    fullness: Fullness,
 }
 
 impl Scripts {
-    pub(super) const fn new(may_have_several: bool) -> Self {
-        Self { last: None, may_have_several }
+    pub(super) const fn new(may_have_several: bool, fullness: Fullness) -> Self {
+        Self { last: None, may_have_several, fullness }
     }
 
     /// Runs an `EVAL` or `EVAL_RO`. A script that fails keeps its earlier writes, unless it exceeded a limit.
@@ -76,7 +78,13 @@ impl Scripts {
             return Ok(Reply::error("NOSCRIPT No matching script. Please use EVAL."));
         }
         let keys = script_keys(args)?;
-        let script = Script { source: &args[1], keys, arguments: &args[3 + keys.len()..], access: command.access };
+        let script = Script {
+            source: &args[1],
+            keys,
+            arguments: &args[3 + keys.len()..],
+            access: command.access,
+            fullness: self.fullness,
+        };
         let error_reply = |error| Reply::Error(format!("ERR {}", message_of(&error)));
         if !slot.lacks_pages() {
             slot.budget.refill(ALLOWANCE_PER_SCRIPT);
@@ -100,6 +108,7 @@ struct Script<'a> {
     keys: &'a [Bytes],
     arguments: &'a [Bytes],
     access: Access,
+    fullness: Fullness,
 }
 
 impl Script<'_> {
@@ -113,10 +122,11 @@ impl Script<'_> {
         meter.note_object(self.source.len());
         failed_line.set(None);
         generator.set(Rand48::new(slot.random.next() as u32));
+        let mut growth = GrowthCheck::new(self.fullness);
         let (succeeded, result): (bool, Value) = lua.scope(|scope| {
             let call = |lua: &Lua, (args, count): (Table, usize)| {
                 let reply = match convert::to_arguments(&args, count, meter)? {
-                    Ok(args) => meter.lend(slot, |slot| self.call(slot, &args))?,
+                    Ok(args) => meter.lend(slot, |slot| self.call(slot, &mut growth, &args))?,
                     Err(error) => error.into(),
                 };
                 convert::load(lua, &reply, meter)
@@ -137,7 +147,7 @@ impl Script<'_> {
     }
 
     /// Runs a command for `redis.call` or `redis.pcall`.
-    fn call(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    fn call(&self, slot: &mut Slot<'_>, growth: &mut GrowthCheck, args: &[Bytes]) -> Outcome {
         let command = lookup(args).map_err(|error| match error {
             CommandError::Unknown { .. } => CommandError::Invalid("Unknown Redis command called from script"),
             CommandError::Arity(_) => CommandError::Invalid("Wrong number of args calling Redis command from script"),
@@ -155,7 +165,7 @@ impl Script<'_> {
             _ if command.access > self.access => {
                 return Err(CommandError::Invalid("Write commands are not allowed from read-only scripts."));
             }
-            _ => command.execute(slot, args)?,
+            _ => growth.run(command, args, || command.execute(slot, args))?,
         };
         slot.check_output(reply.approximate_len())?;
         Ok(reply)
