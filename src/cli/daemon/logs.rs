@@ -28,7 +28,8 @@ impl Logs {
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let lines = fmt::layer().with_writer(super::log_queue::start());
         let lines = if json { lines.json().boxed() } else { lines.with_ansi(colour).boxed() };
-        let (traces, problem) = match super::traces::layer(instance) {
+        let mut variables = super::traces::Variables::default();
+        let (traces, problem) = match super::traces::layer(instance, &mut variables) {
             Ok(traces) => (traces, None),
             Err(problem) => (None, Some(problem)),
         };
@@ -42,6 +43,9 @@ impl Logs {
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}"), ""))?;
         // The variables may be meant for all programs on the machine, so they must not stop a node.
         problem.inspect(|problem| warn!(%problem, "not exporting traces"));
+        for ignored in variables.ignored {
+            warn!(%ignored, "ignoring an environment variable");
+        }
         warn_of_unknown_level(&settings.filter);
         Ok(Self(handle))
     }

@@ -2,23 +2,28 @@
 //!
 //! One thread exports from a bounded queue. A slow or dead collector loses spans, and delays no request.
 
+mod collector;
+mod variables;
+
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_otlp::ExporterBuildError;
+use opentelemetry_otlp::{ExporterBuildError, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::resource::{EnvResourceDetector, ResourceDetector as _};
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData, SpanExporter};
+use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tracing::{Level, info, warn};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Layer, Registry};
 
-/// The share of traces that is sampled without `OTEL_TRACES_SAMPLER`, unless the caller has decided.
-const DEFAULT_SAMPLE: f64 = 0.01;
+use crate::platform::security::file::FileError;
+use collector::Collector;
+pub(super) use variables::Variables;
+use variables::variable;
+
 /// Time for which a stopping process waits for the collector.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 const PROTOCOL: &str = "http/protobuf";
@@ -31,12 +36,14 @@ pub(super) enum TracesError {
     Protocol(&'static str, String),
     #[error("OTEL_TRACES_EXPORTER is {0:?}, and only otlp is supported")]
     Exporter(String),
+    #[error("{0}: {1}")]
+    File(String, FileError),
+    #[error("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY, or neither")]
+    HalfIdentity,
+    #[error("cannot create the client for the collector: {}", collector::describe(.0))]
+    Client(#[from] reqwest::Error),
     #[error(transparent)]
     Build(#[from] ExporterBuildError),
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
 /// Returns whether the variables ask for traces.
@@ -58,28 +65,31 @@ fn is_enabled(variable: impl Fn(&str) -> Option<String>) -> Result<bool, TracesE
 }
 
 /// Starts the exporter, and returns the layer that feeds it. Returns `None` if traces are off.
-pub(super) fn layer(instance: &str) -> Result<Option<impl Layer<Registry> + use<>>, TracesError> {
+pub(super) fn layer(
+    instance: &str,
+    variables: &mut Variables,
+) -> Result<Option<impl Layer<Registry> + use<>>, TracesError> {
     if !is_enabled(variable)? {
         return Ok(None);
     }
-    let otlp = opentelemetry_otlp::SpanExporter::builder().with_http().build()?;
+    variables.check_others();
+    let timeout = variables.timeout();
+    let collector = Collector::new(timeout)?;
+    let otlp = opentelemetry_otlp::SpanExporter::builder().with_http();
+    let otlp = otlp.with_http_client(collector.clone()).with_timeout(timeout).build()?;
     let own = [
         ("service.name", "quorate"),
         ("service.version", env!("CARGO_PKG_VERSION")),
         ("service.instance.id", instance),
     ];
-    let given = EnvResourceDetector::new().detect();
     let resource = Resource::builder_empty()
         .with_attributes(own.map(|(key, value)| KeyValue::new(key, value.to_owned())))
-        .with_attributes(given.iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone())))
+        .with_attributes(variables.resource_attributes())
         .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)));
-    let mut provider = SdkTracerProvider::builder()
+    let provider = SdkTracerProvider::builder()
         .with_resource(resource.build())
-        .with_batch_exporter(Exporter { otlp, is_failing: AtomicBool::new(false) });
-    if variable("OTEL_TRACES_SAMPLER").is_none() {
-        let share = variable("OTEL_TRACES_SAMPLER_ARG").and_then(|share| share.parse().ok()).unwrap_or(DEFAULT_SAMPLE);
-        provider = provider.with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(share))));
-    }
+        .with_sampler(variables.sampler())
+        .with_batch_exporter(Exporter { otlp, collector, is_failing: AtomicBool::new(false) });
     let layer = tracing_opentelemetry::layer()
         .with_tracer(PROVIDER.get_or_init(|| provider.build()).tracer("quorate"))
         .with_location(false)
@@ -103,12 +113,14 @@ pub(crate) fn finish() {
 #[derive(Debug)]
 struct Exporter {
     otlp: opentelemetry_otlp::SpanExporter,
+    collector: Collector,
     is_failing: AtomicBool,
 }
 
 impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let result = self.otlp.export(batch).await;
+        let result = result.map_err(|error| self.collector.take_failure().unwrap_or_else(|| error.to_string()));
         match (self.is_failing.swap(result.is_err(), Relaxed), result) {
             (false, Err(error)) => warn!(%error, "cannot export traces; dropping spans until the collector responds"),
             (true, Ok(())) => info!("exporting traces again"),
