@@ -16,7 +16,7 @@ use super::table::{Finished, Found, Load, Step};
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::bugs;
-use crate::platform::request::{self, OpenSpan, RequestContext};
+use crate::platform::request::{self, CallerTrace, OpenSpan, RequestContext};
 use crate::protocol::types::{Key, Mono, StoreId};
 
 impl Cache {
@@ -91,7 +91,8 @@ impl Cache {
                     // Spawned, so that the load survives the cancellation of the read that started it.
                     let name = if target.bucket.backing().is_some() { "backing load" } else { "origin load" };
                     let span = OpenSpan::of_step(name, RequestContext::current_trace());
-                    let context = RequestContext::of_trace(span.as_ref().map(|span| span.trace));
+                    let trace = span.as_ref().map(|span| span.trace).or_else(RequestContext::current_trace);
+                    let context = RequestContext { caller: CallerTrace::current(), ..RequestContext::of_trace(trace) };
                     self.env.tasks.spawn(context.scope(Arc::clone(self).run_load(target.clone(), load, span)));
                     if let Some(stale) = previous.filter(|entry| entry.is_usable_during_load(now)) {
                         return Ok(Found::new(LookupOutcome::Stale, stale));

@@ -255,6 +255,11 @@ pub(crate) struct Lookup {
     /// Whether the sender has no entry for the key, so that the receiver need not ask it for one.
     #[prost(bool, tag = "5")]
     pub(crate) lacks_entry: bool,
+    /// The client's trace context for the origin, or empty.
+    #[prost(string, tag = "6")]
+    pub(crate) traceparent: String,
+    #[prost(string, tag = "7")]
+    pub(crate) tracestate: String,
 }
 
 impl Extension for Lookup {

@@ -16,6 +16,7 @@ use super::table::Found;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
 use crate::platform::env::{Bug, bugs};
+use crate::platform::request::CallerTrace;
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {
@@ -137,8 +138,16 @@ impl Cache {
         let (invalidations, requested) = (self.table.invalidations(target), self.contacts.tick());
         let (wait, status) = (deadline.since(self.env.clock.now()), Some(self.status_for(owner)));
         let own = self.table.peek(target);
-        let message =
-            Lookup { key: target.to_wire(), lease, wait_ms: millis(wait), status, lacks_entry: own.is_none() };
+        let caller = CallerTrace::current();
+        let message = Lookup {
+            key: target.to_wire(),
+            lease,
+            wait_ms: millis(wait),
+            status,
+            lacks_entry: own.is_none(),
+            traceparent: caller.as_ref().map(|caller| caller.parent.traceparent()).unwrap_or_default(),
+            tracestate: caller.map(|caller| caller.state.clone()).unwrap_or_default(),
+        };
         let reply = self.peers.send(owner, &message, wait.saturating_add(PEER_TIMEOUT)).await.ok()?;
         if self.is_contradicted(target, &reply).await {
             return None;

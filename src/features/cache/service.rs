@@ -18,8 +18,9 @@ use super::table::ChangeFrom;
 use crate::dynamo::peers::{Caller, ExtensionError};
 use crate::dynamo::replica::Replica;
 use crate::kv::{Error, ErrorCode};
+use crate::platform::request::{CallerTrace, RequestContext};
 use crate::protocol::ring::Layout;
-use crate::protocol::types::{Bucket, Key, StoreId};
+use crate::protocol::types::{Bucket, Key, StoreId, TraceId};
 
 impl Cache {
     /// Connects the cache to its node and starts serving peers.
@@ -80,7 +81,11 @@ impl Cache {
         let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
         let lacking = message.lacks_entry.then_some(caller.hello.store);
         let mut out_of_contact: Vec<_> = self.out_of_contact(&target).collect();
-        let result = self.or_stale(&target, self.lookup_here(&target, message.lease, lacking, deadline).await);
+        let parent = TraceId::of_traceparent(message.traceparent.as_bytes());
+        let trace = parent.map(|parent| CallerTrace::new(parent, [&*message.tracestate]));
+        let context = RequestContext { caller: trace, ..RequestContext::current() };
+        let result = context.scope(self.lookup_here(&target, message.lease, lacking, deadline)).await;
+        let result = self.or_stale(&target, result);
         out_of_contact.extend(self.out_of_contact(&target));
         out_of_contact.sort();
         out_of_contact.dedup();

@@ -4,6 +4,8 @@
 //! outcome is `unknown` and there is no `problem` field. Logging is limited to one line per second with bursts of ten.
 //! The number of suppressed lines is reported in the next line, or separately after a quiet period.
 
+use std::sync::Arc;
+
 use tracing::{Instrument, Span, warn};
 
 use super::counters::Verdict;
@@ -12,7 +14,7 @@ use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Blocking;
 use crate::platform::metrics::OutcomeLabel;
 use crate::platform::request::{
-    Client, Metering, OpenSpan, Report, RequestContext, RequestFields, Timeline, are_spans_enabled,
+    CallerTrace, Client, Metering, OpenSpan, Report, RequestContext, RequestFields, Timeline, are_spans_enabled,
 };
 use crate::protocol::quorum::ReplicaResult;
 use crate::protocol::types::{Mono, Trace, TraceId};
@@ -59,6 +61,7 @@ pub(crate) struct Metered<'a> {
     client: Client,
     timeline: Timeline,
     span: Option<Box<OpenSpan>>,
+    caller: Option<Arc<CallerTrace>>,
     began: Mono,
     ended: Option<Mono>,
     has_failed: bool,
@@ -73,11 +76,23 @@ impl<'a> Metered<'a> {
         // Sampled requests send other messages, and a simulation must not depend on its log level.
         let has_spans = are_spans_enabled() && meter.env.blocking != Blocking::Inline;
         let span = has_spans.then(|| start_span(meter, &client, &request)).flatten();
+        let caller = request.trace.and_then(|trace| CallerTrace::of_request(trace.id));
         request.trace = match &span {
             Some(span) => Some(Trace { id: span.trace, request: request.trace.and_then(|trace| trace.request) }),
             None => request.trace.map(|trace| Trace { id: trace.id.with_span(None, false), ..trace }),
         };
-        Self { meter, request, client, timeline, span, began, ended: None, has_failed: false, is_continuation: false }
+        Self {
+            meter,
+            request,
+            client,
+            timeline,
+            span,
+            caller,
+            began,
+            ended: None,
+            has_failed: false,
+            is_continuation: false,
+        }
     }
 
     /// Returns the trace that the request's operations belong to.
@@ -91,6 +106,7 @@ impl<'a> Metered<'a> {
             client: Client::default(),
             metering: Metering::Nested,
             trace: self.span.as_ref().map(|open| open.trace),
+            caller: self.caller.clone(),
             timeline: Some(self.timeline.clone()),
         };
         context.scope(work.instrument(self.span.as_ref().map_or_else(Span::none, |open| open.span.clone())))

@@ -56,6 +56,9 @@ pub const REPLAYED: &str = "quorate-replayed";
 pub const REQUEST_ID: &str = "quorate-request-id";
 /// `traceparent`: W3C Trace Context.
 pub const TRACEPARENT: &str = "traceparent";
+/// `tracestate`: the vendors' part of W3C Trace Context.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const TRACESTATE: &str = "tracestate";
 /// `Quorate-Expires-At`: when the value expires.
 pub const EXPIRES_AT: &str = "quorate-expires-at";
 /// `Quorate-Explain`: the per-replica trace, as base64url JSON.

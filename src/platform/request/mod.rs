@@ -3,6 +3,7 @@
 //! The options of a request are released types that cannot gain fields, so this travels in a task-local variable. A
 //! spawned task has no context unless it is given one.
 
+mod caller;
 mod spans;
 mod timeline;
 
@@ -10,6 +11,7 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub(crate) use caller::CallerTrace;
 pub(crate) use spans::{OpenSpan, RequestFields, are_spans_enabled};
 #[cfg(feature = "http")]
 pub(crate) use timeline::ExplainedStep;
@@ -80,6 +82,7 @@ pub(crate) struct RequestContext {
     pub(crate) metering: Metering,
     /// The innermost span, if the trace is sampled.
     pub(crate) trace: Option<TraceId>,
+    pub(crate) caller: Option<Arc<CallerTrace>>,
     pub(crate) timeline: Option<Timeline>,
 }
 

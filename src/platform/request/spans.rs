@@ -109,7 +109,9 @@ fn exported_trace(span: &Span, parent: TraceId) -> Option<TraceId> {
 
     if let Some(parent_span) = parent.span() {
         let flags = TraceFlags::default().with_sampled(parent.is_sampled());
-        let remote = SpanContext::new(parent.bits().into(), parent_span.get().into(), flags, true, TraceState::NONE);
+        let caller = super::CallerTrace::current().filter(|caller| caller.parent == parent);
+        let state = caller.and_then(|caller| caller.state.parse().ok()).unwrap_or(TraceState::NONE);
+        let remote = SpanContext::new(parent.bits().into(), parent_span.get().into(), flags, true, state);
         span.set_parent(opentelemetry::Context::new().with_remote_span_context(remote)).ok()?;
     }
     let own = span.context().span().span_context().clone();

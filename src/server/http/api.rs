@@ -16,6 +16,7 @@ use crate::kv::admin::backups::BackupAdmin;
 use crate::kv::usage::UsageReports;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
+use crate::platform::request::{CallerTrace, RequestContext};
 use crate::platform::security::Security;
 use crate::protocol::types::{Bucket, Mono, RequestName, Setting, Trace, TraceId};
 use crate::server::listener::access::AccessControl;
@@ -39,11 +40,16 @@ pub(super) struct RequestStart {
 }
 
 impl RequestStart {
-    /// Returns the trace context from a valid `traceparent` header, or derives one from the request ID.
+    /// Returns the trace context from a valid `traceparent` header, or derives one from the request ID. A [`Trace`]
+    /// cannot hold the `tracestate`, so this puts it into the connection's context.
     pub(super) fn trace(&self, headers: &HeaderMap) -> Option<Trace> {
         let mut given = headers::values(headers, crate::kv::wire::TRACEPARENT);
         let (one, more) = (given.next(), given.next());
         let theirs = one.filter(|_| more.is_none()).and_then(|given| TraceId::of_traceparent(given.as_bytes()));
+        if let Some(parent) = theirs {
+            let state = headers::values(headers, crate::kv::wire::TRACESTATE).filter_map(|line| line.to_str().ok());
+            RequestContext::update(|context| context.caller = Some(CallerTrace::new(parent, state)));
+        }
         let id = theirs.or_else(|| self.name.as_trace())?;
         Some(Trace { id, request: Some(self.name) })
     }

@@ -6,6 +6,7 @@ mod rates;
 mod slow_requests;
 mod spans;
 mod statistics;
+mod trace_settings;
 
 use std::time::Duration;
 

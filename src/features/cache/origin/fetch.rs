@@ -12,9 +12,9 @@ use super::url::{UrlError, address, check_allowed, expand};
 use super::{LoadError, OriginRequest, fields};
 use crate::features::cache::entry::record_of;
 use crate::features::cache::messages::{CacheRecord, Validators};
-use crate::kv::{Error, ErrorCode, Value};
+use crate::kv::{Error, ErrorCode, Value, wire};
 use crate::platform::env::Env;
-use crate::platform::request::RequestContext;
+use crate::platform::request::{CallerTrace, RequestContext};
 #[cfg(feature = "tls")]
 use crate::platform::security::tls::error::TlsError;
 
@@ -178,9 +178,7 @@ impl Fetch<'_> {
         check_allowed(&self.url, &self.request.options.allowed_origins)?;
         self.slot = self.connections.enqueue(&address(&self.url)).ok_or(FetchError::QueueFull)?.await;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        if let Some(trace) = RequestContext::current_trace().and_then(|trace| trace.traceparent().parse().ok()) {
-            headers.insert(crate::kv::wire::TRACEPARENT, trace);
-        }
+        add_trace_context(&mut headers);
         headers.extend(self.configured_headers.cloned().unwrap_or_default());
         let sent = self.env.clock.now();
         let response = self.connections.get(&self.url, headers).await?;
@@ -234,6 +232,18 @@ impl Fetch<'_> {
         let is_useful = validators.etag.is_some() || validators.last_modified.is_some() || !self.redirects.is_empty();
         let keeps_validators = may_store && is_useful && record.value.is_some();
         CacheRecord { validators: keeps_validators.then(|| Box::new(validators)), ..record }
+    }
+}
+
+/// Continues the trace of the read that started the load, from the last recorded span or else from the client's.
+fn add_trace_context(headers: &mut HeaderMap) {
+    let caller = CallerTrace::current();
+    let parent = RequestContext::current_trace().or(caller.as_ref().map(|caller| caller.parent));
+    if let Some(parent) = parent.and_then(|parent| parent.traceparent().parse().ok()) {
+        headers.insert(wire::TRACEPARENT, parent);
+    }
+    if let Some(state) = caller.filter(|caller| !caller.state.is_empty()).and_then(|caller| caller.state.parse().ok()) {
+        headers.insert(wire::TRACESTATE, state);
     }
 }
 
