@@ -37,7 +37,7 @@ pub(super) fn describe(error: &object_store::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    redact(&text, keys.iter().filter_map(setting).chain(logins))
+    redact(&text, keys.iter().filter_map(setting).chain(logins).chain(std::env::var("AWS_SSE_CUSTOMER_KEY_BASE64")))
 }
 
 /// Reduces an XML error to its code and message, because its other fields can repeat the request's headers.

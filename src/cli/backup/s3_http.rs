@@ -13,6 +13,8 @@ use object_store::{ClientConfigKey, ClientOptions};
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy};
 
 use crate::platform::env::BoxFuture;
+use crate::platform::security::tls::error::TlsError;
+use crate::platform::security::tls::pem;
 use crate::protocol::types::parse;
 
 /// Maximum size of an error response that is examined.
@@ -61,8 +63,15 @@ impl Settings<'_> {
                 Ok(found) if !found.is_empty() => Ok(found),
                 _ => Err("expected the text of a certificate in PEM format"),
             })?;
-        let authorities = authorities.unwrap_or_default();
-        builder = match trusts_system && !self.is_on(Key::NoSystemCertificates)? {
+        let mut authorities = authorities.unwrap_or_default();
+        // As in the AWS CLI, a bundle replaces the machine's certificates.
+        let bundle = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty());
+        if let Some(path) = &bundle {
+            for der in pem::certificates(path.as_ref()).map_err(|error| format!("AWS_CA_BUNDLE: {error}"))? {
+                authorities.push(Certificate::from_der(&der)?);
+            }
+        }
+        builder = match trusts_system && bundle.is_none() && !self.is_on(Key::NoSystemCertificates)? {
             true => builder.tls_certs_merge(authorities),
             false => builder.tls_certs_only(authorities),
         };
@@ -109,11 +118,7 @@ impl HttpService for Service {
             let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap));
             let request =
                 request.map_err(|error| HttpError::new(HttpErrorKind::InvalidRequest, error.without_url()))?;
-            // Every request of a backup may be repeated, and `object_store` retries all of the kind `Request`.
-            let response = self.http.execute(request).await.map_err(|error| {
-                let kind = if error.is_builder() { HttpErrorKind::InvalidRequest } else { HttpErrorKind::Request };
-                HttpError::new(kind, error.without_url())
-            })?;
+            let response = self.http.execute(request).await.map_err(classify)?;
             let response = http::Response::<reqwest::Body>::from(response);
             if response.status() == StatusCode::BAD_REQUEST {
                 return mark_if_transient(response).await;
@@ -122,6 +127,16 @@ impl HttpService for Service {
             Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
         })
     }
+}
+
+/// Decides whether to retry. Every request of a backup may be repeated, and `object_store` retries the kind `Request`.
+fn classify(error: reqwest::Error) -> HttpError {
+    if matches!(TlsError::find(&error), Some(TlsError::UnknownCa)) {
+        let cause = "the certificate is signed by an unknown CA; set AWS_CA_BUNDLE to that CA's PEM file";
+        return HttpError::new(HttpErrorKind::InvalidRequest, std::io::Error::other(cause));
+    }
+    let kind = if error.is_builder() { HttpErrorKind::InvalidRequest } else { HttpErrorKind::Request };
+    HttpError::new(kind, error.without_url())
 }
 
 /// S3 reports a slow or cut upload with status 400. This gives it a status that `object_store` retries.

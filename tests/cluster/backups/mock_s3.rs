@@ -188,7 +188,9 @@ async fn variables_for_tls_apply() {
         pause(Duration::from_millis(20)).await;
     }
     for (variable, value, cause) in [
-        ("AWS_ALLOW_INVALID_CERTIFICATES", "false".to_owned(), "certificate"),
+        ("AWS_ALLOW_INVALID_CERTIFICATES", "false".to_owned(), "set AWS_CA_BUNDLE"),
+        ("AWS_CA_BUNDLE", file("ca.crt"), "404"),
+        ("AWS_CA_BUNDLE", file("n1.key"), "no certificate found"),
         ("AWS_ALLOW_INVALID_CERTIFICATES", "true".to_owned(), "404"),
         ("AWS_PROXY_CA_CERTIFICATE", std::fs::read_to_string(file("ca.crt")).unwrap(), "404"),
     ] {
@@ -198,4 +200,19 @@ async fn variables_for_tls_apply() {
             .extend([("AWS_ENDPOINT_URL", format!("https://{}", server.client_address())), (variable, value)]);
         fail(store.command("list --retry-for 100ms"), 1, cause);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_upload_requests_server_side_encryption() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let cluster = Cluster::new(1, root.path()).start().await;
+    let (address, state) = start(None).await;
+    let mut store = store(&address, "shop", SECRET);
+    store.variables.extend([("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms".into()), ("AWS_SSE_KMS_KEY_ID", "k1".into())]);
+    succeed(cluster.backup(&store, "create"));
+    let mut uploads = std::mem::take(&mut state.lock().unwrap().heads);
+    uploads.retain(|head| head.starts_with("PUT"));
+    let is_encrypted = |head: &String| head.contains("encryption: aws:kms") && head.contains("kms-key-id: k1");
+    assert!(!uploads.is_empty() && uploads.iter().all(is_encrypted), "{uploads:?}");
 }
