@@ -54,11 +54,7 @@ pub(crate) fn routed_client(
 
 /// Builds a client with the admin endpoints and token from the arguments.
 pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
-    let admin: Vec<String> = if args.admin.is_empty() {
-        args.reach.endpoints.iter().filter_map(|url| admin_url(&args.reach.credentials.url(url))).collect()
-    } else {
-        args.admin.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
-    };
+    let admin = admin_urls(args);
     let (token, has_address) = (admin_token(args)?, !admin.is_empty());
     let client = client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
     if !has_address {
@@ -66,6 +62,15 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
         return Err(Failure::new(Exit::Usage, text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
     }
     Ok(client)
+}
+
+/// Returns the given admin addresses, or else those of the endpoints.
+pub(crate) fn admin_urls(args: &AdminArgs) -> Vec<String> {
+    if args.admin.is_empty() {
+        args.reach.endpoints.iter().filter_map(|url| admin_url(&args.reach.credentials.url(url))).collect()
+    } else {
+        args.admin.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
+    }
 }
 
 /// Reads the admin token file, if one was given.

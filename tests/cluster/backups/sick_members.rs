@@ -111,3 +111,28 @@ async fn commands_move_on_from_a_frozen_endpoint() {
     }
     fail(aim(quorate(["snapshot", "create"])), 1, "n1 is down");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_moves_on_from_an_endpoint_that_is_cut_off() {
+    let _cpu = cpu::exclusive().await;
+    let root = tempfile::tempdir().unwrap();
+    let cluster = start_with_faults(root.path()).await;
+    let store = Store::directory(root.path());
+    let list = |address: fn(&Server) -> String| Vec::from_iter(cluster.servers.iter().map(address)).join(",");
+    let through_all = |line: &str| {
+        let mut command = store.command(line);
+        command.args(["--endpoint", &list(Server::client_address), "--admin", &list(Server::admin_address)]);
+        command
+    };
+    cluster.run("fault cut n1");
+    // The quick run skips the timeouts of a snapshot on a node that has not noticed yet.
+    if !crate::support::is_full_run() {
+        for (server, up) in cluster.servers.iter().zip([1, 2, 2]) {
+            server.wait_until_up(up).await;
+        }
+    }
+    assert_eq!(json_of(through_all("create --name monday"))["absent"], json!(["n1"]));
+    let metrics = cluster.servers[1].client().metrics().await.unwrap();
+    assert!(!metrics.contains("quorate_backup_last_timestamp_seconds 0"));
+    succeed(through_all("restore --name monday --bucket stock --into copy"));
+}

@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::endpoints::remove_cut_off;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
 use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
@@ -71,17 +72,32 @@ impl std::fmt::Display for SnapshotName {
     }
 }
 
-pub(super) async fn create(args: CreateArgs) -> Result<(), Failure> {
-    let (env, client, retry_for) = (Env::real(), admin_client(&args.admin)?, args.repository.retry_for);
+pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {
+    let env = Env::real();
+    let retry_for = args.repository.retry_for;
+    remove_cut_off(&mut args.admin).await;
+    let mut client = admin_client(&args.admin)?;
     let name = args.name.unwrap_or_else(|| date::rfc3339(env.clock.wall()).replace(':', "-"));
     let repository = Repository::open_or_create(args.repository.url.parse()?, retry_for).await?;
     repository.check_unused(&name).await?;
     check_access(&client).await?;
 
-    let own = SnapshotName::new(&repository, &name, &env);
+    let mut own = SnapshotName::new(&repository, &name, &env);
+    let taken = until_signal(async {
+        loop {
+            let taken = take_snapshot(&client, own).await;
+            // The node may have noticed only now that it is cut off.
+            if taken.is_ok() || !remove_cut_off(&mut args.admin).await {
+                return taken;
+            }
+            client = admin_client(&args.admin)?;
+            own = SnapshotName::new(&repository, &name, &env);
+        }
+    });
+    let taken = Box::pin(taken).await;
     let uploader = Uploader::new(&repository, &client, args.rate as u64, retry_for);
     let uploaded = until_signal(async {
-        let snapshot = take_snapshot(&client, own).await?;
+        let snapshot = taken?;
         // The new snapshot has reused their checksums.
         remove_snapshots(&client, |other, _| other.backup == own.backup && other != own).await;
         let manifest = uploader.describe(&snapshot).await?;

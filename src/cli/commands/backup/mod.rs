@@ -2,6 +2,7 @@
 
 mod collection;
 mod create;
+mod endpoints;
 mod failure;
 mod fetch;
 mod list;

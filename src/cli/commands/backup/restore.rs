@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::endpoints::remove_cut_off;
 use super::fetch::{check_space, fetch_parts};
 use super::load::load;
 use super::target::Target;
@@ -69,7 +70,8 @@ pub(super) struct RestoreArgs {
     admin: AdminArgs,
 }
 
-pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
+    remove_cut_off(&mut args.admin).await;
     let (only, into) = (args.bucket.as_deref().map(parse_bucket), args.into.as_deref().map(parse_bucket));
     let (only, into, client) = (only.transpose()?, into.transpose()?, admin_client(&args.admin)?);
     let repository = args.repository.open().await?;
