@@ -5,17 +5,29 @@
 #   promtool test rules quorate.test.yml
 #
 # Severity: critical should page (requests fail or data is at risk); warning can wait until morning. The scrape job must
-# be named quorate, as in prometheus.yml.
+# be named quorate, as in prometheus.yml, or quorate-NAME. The labels job, namespace and cluster tell clusters apart, so
+# every aggregation keeps them.
 groups:
   - name: quorate-nodes
     rules:
       - alert: QuorateNodeDown
-        expr: up{job="quorate"} == 0
+        expr: up{job=~"quorate(-.+)?"} == 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is not responding on its admin port."
+      # A target that service discovery has dropped has no `up` series. A cluster is remembered for a day.
+      - alert: QuorateTargetsMissing
+        expr: >-
+          count by (job, namespace, cluster) (last_over_time(up{job=~"quorate(-.+)?"}[1d]))
+          unless count by (job, namespace, cluster) (up{job=~"quorate(-.+)?"})
+          or absent_over_time(up{job=~"quorate(-.+)?"}[1d])
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus has no targets for a cluster, so it cannot raise that cluster's other alerts."
       # The delay allows for startup and cluster bootstrap.
       - alert: QuorateNotServing
         expr: quorate_serving == 0
@@ -33,7 +45,7 @@ groups:
           summary: "Members that {{ $labels.instance }} considers down: {{ $value }}."
       # Every node reports on every member, so this fires even if the degraded one cannot be scraped.
       - alert: QuorateMemberDegraded
-        expr: count by (job, member, cause) (quorate_member_degraded == 1)
+        expr: count by (job, namespace, cluster, member, cause) (quorate_member_degraded == 1)
         for: 1m
         labels:
           severity: warning
@@ -122,8 +134,8 @@ groups:
           summary: "{{ $labels.instance }} is rejecting requests: too few replicas are up for their consistency level."
       - alert: QuorateUnknownWrites
         expr: >-
-          sum(rate(quorate_writes_total{outcome="unknown"}[5m]))
-          > 0.01 * sum(rate(quorate_writes_total[5m]))
+          sum by (job, namespace, cluster) (rate(quorate_writes_total{outcome="unknown"}[5m]))
+          > 0.01 * sum by (job, namespace, cluster) (rate(quorate_writes_total[5m]))
         for: 5m
         labels:
           severity: warning
@@ -131,7 +143,8 @@ groups:
           summary: "More than 1 % of the writes end with an unknown outcome."
       - alert: QuorateSlowReads
         expr: >-
-          histogram_quantile(0.99, sum by (level, le) (rate(quorate_read_duration_seconds_bucket[5m]))) > 0.25
+          histogram_quantile(0.99,
+          sum by (job, namespace, cluster, level, le) (rate(quorate_read_duration_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels:
           severity: warning
@@ -139,7 +152,8 @@ groups:
           summary: "p99 read latency at level {{ $labels.level }} is {{ $value | humanizeDuration }}."
       - alert: QuorateSlowWrites
         expr: >-
-          histogram_quantile(0.99, sum by (level, le) (rate(quorate_write_duration_seconds_bucket[5m]))) > 0.25
+          histogram_quantile(0.99,
+          sum by (job, namespace, cluster, level, le) (rate(quorate_write_duration_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels:
           severity: warning
@@ -156,7 +170,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is overloaded and is rejecting requests or connections."
       - alert: QuorateManySiblings
-        expr: histogram_quantile(0.99, sum by (le) (rate(quorate_siblings_bucket[15m]))) > 8
+        expr: histogram_quantile(0.99, sum by (job, namespace, cluster, le) (rate(quorate_siblings_bucket[15m]))) > 8
         for: 30m
         labels:
           severity: warning
@@ -167,7 +181,7 @@ groups:
     rules:
       # Every node reports the share of the whole cluster.
       - alert: QuorateBucketNearlyFull
-        expr: max by (job, bucket) (quorate_bucket_quota_used_ratio) > 0.9
+        expr: max by (job, namespace, cluster, bucket) (quorate_bucket_quota_used_ratio) > 0.9
         for: 5m
         labels:
           severity: warning
@@ -175,12 +189,36 @@ groups:
           summary: "Bucket {{ $labels.bucket }} uses {{ $value | humanizePercentage }} of its max_bytes."
       # The delay exceeds the rate's window, so that one burst does not fire.
       - alert: QuorateRequestsLimited
-        expr: sum by (job, bucket) (rate(quorate_bucket_limited_total[5m])) > 0
+        expr: sum by (job, namespace, cluster, bucket) (rate(quorate_bucket_limited_total[5m])) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
           summary: "Bucket {{ $labels.bucket }} keeps refusing requests at its max_rate or max_bytes."
+
+  - name: quorate-caches
+    rules:
+      - alert: QuorateCacheLoadsFailing
+        expr: >-
+          sum by (job, namespace, cluster) (rate(quorate_cache_load_failures_total[5m]))
+          > 0.05 * sum by (job, namespace, cluster) (rate(quorate_cache_loads_total[5m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5 % of the cache loads from origins, backing buckets and loaders fail."
+
+  - name: quorate-transactions
+    rules:
+      - alert: QuorateTransactionsFailing
+        expr: >-
+          rate(quorate_transactions_failed_total[5m])
+          > 0.05 * (rate(quorate_transactions_failed_total[5m]) + rate(quorate_transactions_completed_total[5m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5 % of the transactions on {{ $labels.instance }} fail."
 
   - name: quorate-redis
     rules:
@@ -294,7 +332,9 @@ groups:
           summary: "Anti-entropy on {{ $labels.instance }} keeps failing to repair keys."
       # Longer than node.repair.interval (1h by default), with room for a slow round.
       - alert: QuorateRepairStopped
-        expr: sum(increase(quorate_repair_rounds_total[3h])) == 0 and max(quorate_peers_up) > 1
+        expr: >-
+          sum by (job, namespace, cluster) (increase(quorate_repair_rounds_total[3h])) == 0
+          and max by (job, namespace, cluster) (quorate_peers_up) > 1
         for: 1h
         labels:
           severity: warning
@@ -318,7 +358,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports a layout change in progress for over an hour."
       - alert: QuorateLayoutsDiffer
-        expr: max(quorate_layout_newest) - min(quorate_layout_newest > 0) > 0
+        expr: >-
+          max by (job, namespace, cluster) (quorate_layout_newest)
+          - min by (job, namespace, cluster) (quorate_layout_newest > 0) > 0
         for: 10m
         labels:
           severity: warning
@@ -328,7 +370,7 @@ groups:
   - name: quorate-backups
     rules:
       - alert: QuorateBackupTooOld
-        expr: time() - max(quorate_backup_last_timestamp_seconds > 0) > 26 * 3600
+        expr: time() - max by (job, namespace, cluster) (quorate_backup_last_timestamp_seconds > 0) > 26 * 3600
         for: 10m
         labels:
           severity: warning

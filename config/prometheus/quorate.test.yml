@@ -39,6 +39,8 @@ tests:
   - name: only its peers report a stalling node, which then recovers
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_member_degraded{job="quorate", instance="alpha:7401", member="alpha", cause="stalls"}
         values: 0x30
       - series: quorate_member_degraded{job="quorate", instance="alpha:7401", member="gamma", cause="stalls"}
@@ -144,6 +146,8 @@ tests:
   - name: directory rollbacks and copies around a two-hour gap in scraping
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_rollback_proofs_total{job="quorate", instance="alpha:7401"}
         values: 1x100 _x120 1x200
       - series: quorate_dot_clashes_total{job="quorate", instance="alpha:7401"}
@@ -175,6 +179,8 @@ tests:
   - name: a disk fills up
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_disk_free_bytes{job="quorate", instance="beta:7401"}
         values: 9000000000x29 4000000000x30
       - series: quorate_disk_reserve_bytes{job="quorate", instance="beta:7401"}
@@ -196,6 +202,8 @@ tests:
   - name: a commit failed
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_read_only{job="quorate", instance="beta:7401"}
         values: 0x5 1x5
     promql_expr_test:
@@ -208,6 +216,8 @@ tests:
   - name: a fleet has closed its stores
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_fleet_data_lost{job="quorate", instance="beta:7401"}
         values: 0x5 1x5
     promql_expr_test:
@@ -220,6 +230,8 @@ tests:
   - name: a clock drifts
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_clock_offset_seconds{job="quorate", instance="beta:7401"}
         values: 0-0.05x20
     promql_expr_test:
@@ -232,6 +244,8 @@ tests:
   - name: a scrub finds corrupt keys that no other replica has
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_scrub_damaged_keys_total{job="quorate", instance="beta:7401"}
         values: 0x5 2x55
       - series: quorate_quarantined_keys{job="quorate", instance="beta:7401"}
@@ -248,6 +262,8 @@ tests:
   - name: hint storage is full
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_hints_dropped_total{job="quorate", instance="alpha:7401", reason="full"}
         values: 0x5 0+30x25
     promql_expr_test:
@@ -260,6 +276,8 @@ tests:
   - name: reads at one level are slow
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_read_duration_seconds_bucket{job="quorate", instance="alpha:7401", level="all", le="0.1"}
         values: 0+90x60
       - series: quorate_read_duration_seconds_bucket{job="quorate", instance="alpha:7401", level="all", le="0.5"}
@@ -280,6 +298,8 @@ tests:
   - name: a stuck layout change blocks anti-entropy
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_layouts_live{job="quorate", instance="alpha:7401"}
         values: 1x10 2x400
       - series: quorate_layout_newest{job="quorate", instance="alpha:7401"}
@@ -307,6 +327,8 @@ tests:
   - name: only a certificate close to expiry fires
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_tls_expiry_timestamp_seconds{job="quorate", instance="alpha:7401"}
         values: 86400x30
       - series: quorate_tls_expiry_timestamp_seconds{job="quorate", instance="beta:7401"}
@@ -323,6 +345,8 @@ tests:
   - name: Redis errors fire only above their share of the commands
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
         values: 0+10000x60
       - series: quorate_redis_retryable_errors_total{job="quorate", instance="alpha:7401"}
@@ -359,6 +383,8 @@ tests:
   - name: a burst of Redis, watch and feed errors at a restart does not fire
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
         values: 0+10000x30
       - series: quorate_redis_retryable_errors_total{job="quorate", instance="alpha:7401"}
@@ -387,6 +413,8 @@ tests:
   - name: an HTTP health check points at the Redis port
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
         values: 0x30
       - series: quorate_redis_protocol_errors_total{job="quorate", instance="alpha:7401"}
@@ -404,6 +432,8 @@ tests:
   - name: all watchers connect to one node
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_watch_rejected_total{job="quorate", instance="alpha:7401"}
         values: 0+30x30
       - series: quorate_watch_rejected_total{job="quorate", instance="beta:7401"}
@@ -418,9 +448,17 @@ tests:
           - labels: '{alertname="QuorateWatchesRejected", instance="alpha:7401"}'
             value: 1
 
-  - name: backups stop, and one node never heard of any
+  - name: backups stop, and one node never heard of any, beside a healthy cluster with another layout
     interval: 5m
     input_series:
+      - series: quorate_backup_last_timestamp_seconds{job="quorate", cluster="b", instance="delta:7401"}
+        values: 1+300x400
+      - series: quorate_layout_newest{job="quorate", cluster="b", instance="delta:7401"}
+        values: 7x400
+      - series: quorate_layout_newest{job="quorate", instance="alpha:7401"}
+        values: 1x400
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_backup_last_timestamp_seconds{job="quorate", instance="alpha:7401"}
         values: 0x11 3600x330
       - series: quorate_backup_last_timestamp_seconds{job="quorate", instance="beta:7401"}
@@ -438,6 +476,8 @@ tests:
   - name: change feeds fail on one node and rarely on another
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_changes_pages_total{job="quorate", instance="alpha:7401"}
         values: 0x30
       - series: quorate_changes_failures_total{job="quorate", instance="alpha:7401"}
@@ -463,6 +503,8 @@ tests:
   - name: a consumer returns after the retention of its feed
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_changes_expired_total{job="quorate", instance="alpha:7401"}
         values: 0x9 1x110
     promql_expr_test:
@@ -481,6 +523,8 @@ tests:
   - name: a bucket nears its quota, which alerts once for all nodes, until the quota is raised
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_bucket_quota_used_ratio{job="quorate", instance="alpha:7401", bucket="orders"}
         values: 0.8x9 0.95x19 0.4x10
       - series: quorate_bucket_quota_used_ratio{job="quorate", instance="beta:7401", bucket="orders"}
@@ -507,6 +551,8 @@ tests:
   - name: one bucket is limited for half an hour, and another in one burst
     interval: 1m
     input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
       - series: quorate_bucket_limited_total{job="quorate", instance="alpha:7401", bucket="orders"}
         values: 0+60x30 1800x20
       - series: quorate_bucket_limited_total{job="quorate", instance="beta:7401", bucket="orders"}
@@ -525,3 +571,79 @@ tests:
       - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
         eval_time: 45m
         exp_samples: []
+
+  - name: the targets of one cluster vanish, and another cluster replaces a pod
+    interval: 1m
+    input_series:
+      - series: up{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 1x5 stale
+      - series: up{job="quorate", cluster="b", instance="alpha:7401"}
+        values: 1x5 stale
+      - series: up{job="quorate", cluster="b", instance="beta:7401"}
+        values: _x8 1x30
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateTargetsMissing", cluster="a"}'
+            value: 1
+
+  - name: there never was a target
+    interval: 1m
+    input_series:
+      - series: up{job="other", instance="alpha:9100"}
+        values: 0x20
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QuorateTargetsMissing"}'
+            value: 1
+
+  - name: a node is down in a cluster with its own job
+    interval: 1m
+    input_series:
+      - series: up{job="quorate-eu", instance="alpha:7401"}
+        values: 0x20
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QuorateNodeDown"}'
+            value: 1
+
+  - name: loads and transactions fail in one cluster, and rarely in a busier one
+    interval: 1m
+    input_series:
+      - series: up{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 1x30
+      - series: quorate_cache_loads_total{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 0+60x30
+      - series: quorate_cache_load_failures_total{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 0+30x30
+      - series: quorate_transactions_completed_total{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 0+60x30
+      - series: quorate_transactions_failed_total{job="quorate", cluster="a", instance="alpha:7401"}
+        values: 0+30x30
+      - series: quorate_cache_loads_total{job="quorate", cluster="b", instance="alpha:7401"}
+        values: 0+6000x30
+      - series: quorate_cache_load_failures_total{job="quorate", cluster="b", instance="alpha:7401"}
+        values: 0+30x30
+      - series: quorate_transactions_completed_total{job="quorate", cluster="b", instance="alpha:7401"}
+        values: 0+6000x30
+      - series: quorate_transactions_failed_total{job="quorate", cluster="b", instance="alpha:7401"}
+        values: 0+30x30
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateCacheLoadsFailing", cluster="a"}'
+            value: 1
+          - labels: '{alertname="QuorateTransactionsFailing", cluster="a"}'
+            value: 1

@@ -197,6 +197,29 @@ fn redis_watches_and_change_feeds_have_panels_and_tested_alerts() {
 }
 
 #[test]
+fn dashboard_shows_caches_transactions_and_memory() {
+    let shown = metric_names(&read(DASHBOARD));
+    let prefixes = ["quorate_cache_", "quorate_transaction", "quorate_process_"];
+    for name in series().iter().filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
+        assert!(shown.contains(name) || name.ends_with("_sum") || name.ends_with("_count"), "no panel shows {name}");
+    }
+}
+
+#[test]
+fn no_alert_or_panel_mixes_clusters() {
+    for (alert, rule) in rules() {
+        let expression = rule["expr"].as_str().unwrap();
+        let words = expression.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
+        let aggregations = words.filter(|word| ["sum", "min", "max", "avg", "count", "group"].contains(word)).count();
+        assert_eq!(expression.matches(" by (job, namespace, cluster").count(), aggregations, "{alert}");
+    }
+    for line in read(DASHBOARD).replace('\\', "").lines().filter(|line| line.contains(r#""expr""#)) {
+        let selectors = line.matches(r#"{job="$job",namespace="$namespace",cluster="$cluster""#).count();
+        assert_eq!(selectors, line.matches("quorate_").count().max(1), "{line}");
+    }
+}
+
+#[test]
 fn grafana_finds_its_source_and_its_dashboard() {
     for file in files("config/grafana", ".yaml") {
         let document = yaml::document(&read(&file));

@@ -2,7 +2,8 @@
 
 use crate::dynamo::cluster::JoinState;
 use crate::node::state::NodeState;
-use crate::platform::metrics::{TransportMetrics, set_counter};
+use crate::platform::env::Blocking;
+use crate::platform::metrics::{TransportMetrics, process_bytes, set_counter};
 use crate::platform::transport::counters::Stats;
 
 pub(super) fn text(node: &NodeState) -> String {
@@ -21,6 +22,10 @@ pub(super) fn text(node: &NodeState) -> String {
         metrics.replica.disk_reserve.set(bytes(reserve));
     }
     update_transport_metrics(&metrics.transport, &node.transport.stats());
+    // A simulation must not depend on its process.
+    if node.env.blocking != Blocking::Inline {
+        metrics.upkeep.resident_memory.set(process_bytes("VmRSS:").unwrap_or(0));
+    }
     update_storage_metrics(node);
     update_security_metrics(node);
     metrics.replica.queue.set(count(node.replica.queued()));

@@ -22,6 +22,7 @@ pub use groups::{
     ReplicaMetrics, ScrubMetrics, SnapshotMetrics, TransportMetrics,
 };
 pub use hints::{HintDropReason, HintMetrics};
+pub(crate) use process::process_bytes;
 pub use requests::{HttpMetrics, OperationMetrics, OutcomeLabel, SessionMetrics};
 pub use store::StoreMetrics;
 pub use text::to_prometheus_text;
@@ -37,6 +38,7 @@ mod degradation;
 mod fleet;
 mod groups;
 mod hints;
+mod process;
 mod redis;
 mod relay;
 mod requests;

@@ -9,6 +9,8 @@ group! {
         #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the server command queues its logs"))]
         log_lines_dropped: Counter = Counter::default(), "log_lines_dropped",
             "Log lines dropped because stderr was blocked or failed";
+        resident_memory: Gauge = Gauge::default(), "process_resident_memory_bytes",
+            "Resident memory of this node's process on Linux, and 0 elsewhere";
         longest_job: FloatGauge = FloatGauge::default(), "storage_job_longest_seconds",
             "Longest time for which one job has kept a storage thread from writes, in the last one to two minutes";
         uncounted_partitions: Gauge = Gauge::default(), "uncounted_partitions",

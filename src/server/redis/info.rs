@@ -158,11 +158,9 @@ impl Session<'_> {
 
 /// Returns the fields about this process's resident memory, which only Linux reports.
 fn process_memory() -> String {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |(name, label): (&str, &str)| {
-        let kib: u64 =
-            status.lines().find_map(|line| line.strip_prefix(label))?.trim().strip_suffix(" kB")?.parse().ok()?;
-        Some(format!("{name}:{}\n{name}_human:{:.2}M\n", kib << 10, kib as f64 / 1024.0))
+        let bytes = crate::platform::metrics::process_bytes(label)?;
+        Some(format!("{name}:{bytes}\n{name}_human:{:.2}M\n", bytes as f64 / 1024.0 / 1024.0))
     };
     [("used_memory", "VmRSS:"), ("used_memory_rss", "VmRSS:"), ("used_memory_peak", "VmHWM:")]
         .into_iter()

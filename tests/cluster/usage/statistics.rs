@@ -151,3 +151,16 @@ async fn hot_ranks_keys_groups_and_clients_and_shows_keys_only_to_readers() {
     assert!(stdout(&output).contains("lobby/") && !stdout(&output).contains('\x1b'), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("are missing"), "{output:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_reports_its_resident_memory() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let server = &mut super::Server::cluster(1, root.path())[0];
+    server.start();
+    server.wait_until_ready().await;
+    let text = server.client().metrics().await.unwrap();
+    let bytes = text.lines().find_map(|line| line.strip_prefix("quorate_process_resident_memory_bytes ")).unwrap();
+    assert!((1 << 20..1 << 30).contains(&bytes.parse::<u64>().unwrap()), "{bytes}");
+}
