@@ -23,11 +23,13 @@ COPY console console
 COPY data data
 COPY config/quorate.toml config/quorate.toml
 COPY scripts/build-dist scripts/lib.sh scripts/
+# PGO=true adds profile-guided optimisation, which compiles Quorate twice.
+ARG PGO=false
 # sed removes the targets whose files are not copied.
 RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry \
     --mount=type=cache,id=quorate-target,target=/src/target,sharing=locked \
     sed -E -i '/^\[\[(bench|test|example)\]\]/,/^$/d' Cargo.toml \
-    && CARGO_TARGET_DIR=/src/target scripts/build-dist \
+    && CARGO_TARGET_DIR=/src/target scripts/build-dist --pgo "$PGO" \
     && cp target/dist/quorate /quorate
 
 FROM ${RUNTIME_IMAGE}
@@ -57,6 +59,6 @@ EXPOSE 7400 7401 7402 6379
 STOPSIGNAL SIGTERM
 # A node is not ready while it rebuilds its replicas. The start period ends at the first success.
 HEALTHCHECK --interval=5s --timeout=2s --start-period=1h --retries=3 \
-    CMD ["curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
+    CMD ["curl", "--noproxy", "*", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
 ENTRYPOINT ["quorate"]
 CMD ["server", "--config", "/etc/quorate/quorate.toml"]

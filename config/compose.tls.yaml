@@ -21,7 +21,7 @@ x-secure: &secure
     QUORATE_NODE__ACCESS__TOKENS_FILE: /run/secrets/tokens
   secrets: [tls-cert, tls-key, tls-ca, tokens]
   healthcheck:
-    test: ["CMD", "curl", "--fail", "--silent", "--cacert", "/run/secrets/tls-ca", "https://127.0.0.1:7401/readyz"]
+    test: ["CMD", "curl", "--noproxy", "*", "--fail", "--silent", "--cacert", "/run/secrets/tls-ca", "https://127.0.0.1:7401/readyz"]
 
 services:
   alpha:

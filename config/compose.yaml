@@ -28,7 +28,7 @@ x-node: &node
   secrets: [cluster-secret, admin-token]
   # Repeats the image's health check, because the ports are chosen here.
   healthcheck:
-    test: ["CMD", "curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
+    test: ["CMD", "curl", "--noproxy", "*", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
     interval: 5s
     timeout: 2s
     start_period: 1h

@@ -3,6 +3,8 @@
 
 #[cfg(feature = "cli")]
 mod book;
+#[cfg(feature = "cli")]
+mod build_dist;
 mod checks;
 mod determinism;
 mod layering;

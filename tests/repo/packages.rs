@@ -120,6 +120,13 @@ fn dockerfile_exposes_and_probes_the_server_ports() {
 }
 
 #[test]
+fn health_checks_bypass_proxies() {
+    for file in ["Dockerfile", "config/compose.yaml", "config/compose.tls.yaml"] {
+        assert!(read(file).contains(r#""curl", "--noproxy", "*","#), "{file}");
+    }
+}
+
+#[test]
 fn compose_file_describes_a_three_node_cluster() {
     let compose = yaml::document(&read("config/compose.yaml"));
     let services = compose["services"].as_object().unwrap();
@@ -495,6 +502,7 @@ fn systemd_unit_matches_the_server_and_is_sandboxed() {
     assert_eq!(one("Service.Type"), "notify", "the server reports readiness (src/cli/daemon/notify.rs)");
     assert!(seconds(one("Service.TimeoutStopSec")) > shutdown_seconds());
     assert_eq!(one("Service.RestartPreventExitStatus"), "2", "a wrong configuration is exit code 2");
+    assert_eq!(one("Unit.StartLimitIntervalSec"), "0", "the listen address may appear at any time after boot");
     assert!(one("Service.ExecReload").contains("-HUP"));
     let state = format!("/var/lib/{}", one("Service.StateDirectory"));
     assert!(!unit.contains_key("Service.Environment"), "variables would override the configuration file");
