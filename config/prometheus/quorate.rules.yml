@@ -386,3 +386,13 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.instance }} or its CA expires within 30 days."
+      # A token that lasts less than an hour is meant to expire, and never fires.
+      - alert: QuorateTokenExpiring
+        expr: >-
+          min by (job, namespace, cluster, token) (quorate_access_token_expiry_timestamp_seconds > 0) - time()
+          < 14 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The token {{ $labels.token }} expires within 14 days."

@@ -342,6 +342,24 @@ tests:
           - labels: '{alertname="QuorateCertificateExpiring"}'
             value: 1
 
+  - name: only a token close to expiry fires
+    interval: 1m
+    input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x400
+      - series: quorate_access_token_expiry_timestamp_seconds{job="quorate", instance="alpha:7401", token="soon"}
+        values: 864000x400
+      - series: quorate_access_token_expiry_timestamp_seconds{job="quorate", instance="alpha:7401", token="later"}
+        values: 8640000x400
+      - series: quorate_access_token_expiry_timestamp_seconds{job="quorate", instance="alpha:7401", token=""}
+        values: 0x400
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - labels: '{alertname="QuorateTokenExpiring"}'
+            value: 1
+
   - name: Redis errors fire only above their share of the commands
     interval: 1m
     input_series:
