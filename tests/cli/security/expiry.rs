@@ -64,7 +64,7 @@ async fn expiry_ends_open_connections_streams_and_waits() {
     let mut tracker = connect("app", "HELLO 3", "proto").await;
     tracker.expect(&[("CLIENT TRACKING ON BCAST", "OK")]).await;
     let mut waiter = connect("app", "PING", "PONG").await;
-    waiter.send("BLPOP private 0\r\n").await.unwrap();
+    waiter.send("BLPOP jobs 0\r\n").await.unwrap();
     let secret = site.secret("app");
     let requests = [("kv/carts/private?wait=5m", "*/*"), ("buckets/carts/changes", "application/x-ndjson")];
     let requests = requests.map(|(target, accept)| {
@@ -83,7 +83,7 @@ async fn expiry_ends_open_connections_streams_and_waits() {
 
     site.run("quorate put carts private private");
     root.call("PUBLISH news private").await;
-    root.expect(&[("RPUSH private job", "1")]).await;
+    root.expect(&[("SET private v", "OK"), ("RPUSH jobs job", "1")]).await;
     assert!(waiter.reply().await.unwrap().starts_with("-NOAUTH"));
     for connection in [&mut subscriber, &mut tracker] {
         while let Ok(push) = connection.reply().await {
@@ -96,5 +96,5 @@ async fn expiry_ends_open_connections_streams_and_waits() {
     reload(&site.nodes[0]);
     reader.expect(&[("GET k", "-NOAUTH Authentication required: token app expired at")]).await;
     reader.expect(&[(&format!("AUTH {secret}"), "-WRONGPASS")]).await;
-    reader.expect(&[(&format!("AUTH {}", site.secret("root")), "OK"), ("LLEN private", "1")]).await;
+    reader.expect(&[(&format!("AUTH {}", site.secret("root")), "OK"), ("LLEN jobs", "1")]).await;
 }
