@@ -90,11 +90,11 @@ fn advice_after_the_loss_of_a_region_names_the_settings_that_kept_the_others_ava
             "regions = 'eu=1,us=1,ap=1'
             sweep = {{ n = [1], r = ['local_quorum'], w = ['quorum', 'each_quorum'] }}
             workload = {{ duration = '10s', rate = 100, keys = 20 }}
-            network = {{ delay = '1ms', wan = '40ms' }}
+            network = {{ delay = '1ms', wan = '150ms' }}
             faults = [{{ kind = '{kind}', region = 'us', at = '2s', for = '3s' }}]"
         ));
         lab.settings("run spec.toml --probes 0");
-        let advice = json(&lab.expect(0, "advise --p99 2s -o json"));
+        let advice = json(&lab.expect(0, "advise --availability 99.9% -o json"));
         assert_eq!(advice["recommended"]["w"], "quorum", "{advice}");
         assert_eq!(advice["rejected"][0]["setting"]["w"], "each_quorum", "{advice}");
         assert!(advice["requirements"].as_str().unwrap().contains("clients in us while"), "{advice}");

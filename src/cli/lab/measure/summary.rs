@@ -14,6 +14,8 @@ use crate::cli::lab::spec::{Region, Spec};
 use crate::cli::lab::stats::{Latency, Proportion, Sorted, to_ms};
 
 const TIMELINE_POINTS: u32 = 40;
+/// Time from a region's first success after an outage in which its nodes may still be connecting to the other regions.
+const RECONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// Builds the measurement. `recoveries` has the convergence time after each fault.
 pub(super) fn summarize(
@@ -93,15 +95,19 @@ impl Samples<'_> {
         }
     }
 
-    /// Returns a region's samples without those of its outages. Nodes take time to restart, so an outage lasts until a
-    /// request succeeds again.
+    /// Returns a region's samples without those of its outages, and without the failures while its nodes restart.
     fn outside_outages(&self, spec: &Spec, region: &Region) -> Vec<Sample> {
-        let mut is_in_outage = false;
+        let mut recovered_at = Duration::ZERO;
         let is_outside = |sample: &Sample| {
             let due = sample.request.due;
-            let was_down = spec.is_down(region, due) || spec.is_down(region, due + sample.latency);
-            is_in_outage = was_down || (is_in_outage && sample.outcome.is_err());
-            !is_in_outage
+            if spec.is_down(region, due) || spec.is_down(region, due + sample.latency) {
+                recovered_at = Duration::MAX;
+                return false;
+            }
+            if sample.outcome.is_ok() {
+                recovered_at = recovered_at.min(due + RECONNECT_TIME);
+            }
+            sample.outcome.is_ok() || due >= recovered_at
         };
         self.0.iter().copied().filter(is_outside).collect()
     }
