@@ -68,12 +68,12 @@ func (db quorateTimelines) readNewest(room int64) (int, error) {
 	var page struct {
 		Keys []struct {
 			Values []struct {
-				Value string `json:"value_b64"`
+				Value string `json:"value"`
 			}
 		}
 	}
 	err := db.send(func(node string) error {
-		query := fmt.Sprintf("prefix=%d/&reverse=true&limit=%d&values=true", room, newest)
+		query := fmt.Sprintf("prefix=%d/&reverse=true&limit=%d&values=true&compact=true", room, newest)
 		_, body, err := call("GET", node+"/v1/buckets/timelines/keys?"+query, "")
 		if err != nil {
 			return err

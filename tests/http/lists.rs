@@ -198,3 +198,29 @@ async fn ranges_have_bounds_and_a_direction_in_pages_and_streams() {
         assert!(problem["status"] == 400 && problem["detail"].as_str().unwrap().contains(cause), "{problem}");
     }
 }
+
+#[tokio::test]
+async fn compact_listing_has_each_key_and_value_once() {
+    let server = Server::with(&[b"text", b"\xFF"]).await;
+    let value = quorate::kv::Value {
+        bytes: vec![0; 3].into(),
+        content_type: Some("a/b".into()),
+        meta: [("m".into(), "1".into())].into(),
+    };
+    server.kv.put(id(b"zeros"), value, WriteOptions::default()).await.unwrap();
+
+    let mut expected = server.get("?values=true").await.json();
+    let compact = [
+        json!({"key": "text", "values": [{"value": "v"}]}),
+        json!({"key": "zeros", "values": [{"value_b64": "AAAA", "content_type": "a/b", "meta": {"m": "1"}}]}),
+        json!({"key_b64": "_w", "values": [{"value": "v"}]}),
+    ];
+    for (at, mut key) in compact.into_iter().enumerate() {
+        for name in ["etag", "context"] {
+            key[name] = expected["keys"][at][name].take();
+        }
+        expected["keys"][at] = key;
+    }
+    assert_eq!(server.get("?values=true&compact=true").await.json(), expected);
+    assert_eq!(json!(server.lines("?values=true&compact=true").await[..3]), expected["keys"]);
+}

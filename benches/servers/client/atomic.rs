@@ -73,10 +73,12 @@ impl Client {
     /// Reads the values of the highest keys with this prefix.
     pub(crate) async fn read_newest(&mut self, prefix: &str) -> Result<(), RequestError> {
         use crate::ranges::{NEWEST, TIMELINES};
-        let path = format!("/v1/buckets/{TIMELINES}/keys?prefix={prefix}&reverse=true&limit={NEWEST}&values=true");
+        let path = format!(
+            "/v1/buckets/{TIMELINES}/keys?prefix={prefix}&reverse=true&limit={NEWEST}&values=true&compact=true"
+        );
         let body = http::call(self.quorate()?, "GET", &path, &[]).await?;
         let text = std::str::from_utf8(&body).map_err(RequestError::unexpected)?;
-        if text.matches("value_b64").count() == NEWEST { Ok(()) } else { Err(RequestError::unexpected(text)) }
+        if text.matches(r#""value":"#).count() == NEWEST { Ok(()) } else { Err(RequestError::unexpected(text)) }
     }
 
     /// Returns the name of the first owner of a key in the linearizable bucket.

@@ -14,6 +14,21 @@ def test_a_listing_follows_its_cursor(client, key):
     assert [entry.value for entry in bucket.entries(page_size=4)] == [0, 1, 2, 3, 4, 0]
 
 
+def test_a_listing_is_the_same_through_a_node_that_rejects_compact(cluster, client, key):
+    values = {"text é": "é\n".encode(), "zeros": bytes(3), b"\xff": b""}
+    client.bucket(key).batch([Put(name, value) for name, value in values.items()])
+
+    def respond(request):
+        if "compact" in request.path:
+            return problem(400, "bad_parameter", "not_applied")
+        return request.forward(cluster.endpoints[0])
+
+    with proxy(respond) as (url, requests), Client(url, timeout=60) as older:
+        for each in (client, older):
+            assert {entry.key: entry.value for entry in each.bucket(key).entries(r="all", page_size=2)} == values
+    assert sum("compact" in request.path for request in requests) == 1
+
+
 def test_a_listing_with_gaps_fails_unless_they_are_allowed():
     page = {"keys": [{"key_b64": "aw", "etag": "1"}], "cursor": None, "gaps": [{"partitions": [3, 17]}]}
     with proxy(lambda _: httpx.Response(200, json=page)) as (url, _), Client(url, timeout=60) as client:

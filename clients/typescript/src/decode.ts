@@ -15,6 +15,7 @@ export interface Reply {
 }
 
 export interface WireSibling {
+  value?: string | null;
   value_b64?: string | null;
   content_type?: string | null;
   meta?: Record<string, string>;
@@ -80,11 +81,17 @@ export function toSibling<T>(fields: Omit<Sibling<T>, 'value'>, codec: Codec<T>)
   };
 }
 
+/** A compact listing has only `value` if the bytes are text. */
+function decodeValue({ value, value_b64 }: WireSibling): Uint8Array {
+  const isText = value_b64 === undefined && typeof value === 'string';
+  return isText ? new TextEncoder().encode(value) : fromBase64(required('value_b64', value_b64));
+}
+
 export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: WireResult, codec: Codec<T>): Entry<T> {
   const live = required('siblings', siblings)
     .filter((sibling) => !sibling.deleted)
     .map((sibling) => ({
-      data: fromBase64(required('value_b64', sibling.value_b64)),
+      data: decodeValue(sibling),
       contentType: sibling.content_type ?? undefined,
       meta: sibling.meta ?? {},
       expiresAt: sibling.expires_at ? new Date(sibling.expires_at) : undefined,

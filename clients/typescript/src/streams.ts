@@ -21,7 +21,8 @@ const LIST = [...CALL, 'prefix', 'start', 'end', 'reverse', 'limit', 'pageSize',
 const FEED = [...CALL, 'prefix', 'pageSize', 'cursor', 'follow', 'explain'];
 
 interface WireEntry {
-  key_b64: string;
+  key?: string;
+  key_b64?: string;
   etag: string | null;
   values?: WireSibling[] | null;
   context?: string;
@@ -42,8 +43,8 @@ interface WireChangePage {
 }
 
 const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain) =>
-  items.map(({ key_b64, etag, values, context }) => {
-    const entry = decodeEntry(key_b64, { siblings: values ?? [], etag }, codec);
+  items.map(({ key, key_b64, etag, values, context }) => {
+    const entry = decodeEntry(key_b64 ?? encodeKey(required('key', key)), { siblings: values ?? [], etag }, codec);
     return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
   });
 
@@ -90,10 +91,19 @@ export async function* list<T>(core: Core<T>, options: ListOptions, values: bool
   const explain = options.explain ?? core.defaults.explain;
   const persist = outlastingOutages(core.callOptions(options));
   let cursor: string | undefined;
+  let compact: true | undefined = true;
   for (let left = limit ?? Infinity; left !== 0; ) {
-    const position = { cursor, limit: Math.min(left, pageSize) };
+    const position = { cursor, compact, limit: Math.min(left, pageSize) };
     const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, ...position }, explain };
-    const page = await persist(() => core.call(request, decode, options));
+    let page: ReturnType<typeof decode>;
+    try {
+      page = await persist(() => core.call(request, decode, options));
+    } catch (error) {
+      // Releases before 0.6.0 reject `compact`.
+      if (!(compact && error instanceof RequestError && error.code === 'bad_parameter')) throw error;
+      compact = undefined;
+      continue;
+    }
     if (page.missing > 0 && !allowGaps) {
       const error = new IncompleteListingError(
         `${page.missing} partitions have too few reachable replicas; list again later, or pass allowGaps`,

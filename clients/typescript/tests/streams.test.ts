@@ -16,6 +16,20 @@ test('a listing follows its cursor', async () => {
   assert.deepEqual((await collect(bucket.entries({ pageSize: 4 }))).map(({ value }) => value), [0, 1, 2, 3, 4, 5]);
 });
 
+test('a listing is the same through a node that rejects compact', async () => {
+  const name = randomUUID();
+  const values = [['empty', ''], ['text é', 'é\n'], ['zero\0', '\0']] as const;
+  await client.bucket(name, text).batch(values.map(([key, value]) => ({ op: 'put', key, value })));
+  const older = intercept(({ url, forward }) =>
+    url.searchParams.has('compact') ? problem(400, 'bad_parameter', 'not_applied') : forward(),
+  );
+  for (const each of [client, older.client]) {
+    const entries = await collect(each.bucket(name, text).entries({ r: 'all', pageSize: 2 }));
+    assert.deepEqual(entries.map(({ key, value }) => [key, value]), values);
+  }
+  assert.equal(older.requests.filter(({ url }) => url.searchParams.has('compact')).length, 1);
+});
+
 test('a listing with gaps fails unless they are allowed', async () => {
   const page = { keys: [{ key_b64: 'aw', etag: '1' }], cursor: null, gaps: [{ partitions: [3, 17] }] };
   const bucket = intercept(() => Response.json(page)).client.bucket('b');

@@ -3,6 +3,7 @@
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 use super::codes::{self, Code, of};
+use super::compact::{CompactKey, CompactPage};
 use super::fields::{self, READ, WRITE};
 use super::problem::Problem;
 use super::route_table::{
@@ -83,8 +84,14 @@ fn any_schema(_: &mut SchemaGenerator) -> Schema {
 
 /// Returns the schema of a streamed key listing.
 fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
+    let compact = schema::<CompactKey<'_>>(generator);
     let (key, trailer) = (schema::<RangeKeyDocument>(generator), schema::<TrailerLine>(generator));
-    json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, trailer]})
+    json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, compact, trailer]})
+}
+
+fn page_schema(generator: &mut SchemaGenerator) -> Schema {
+    let forms = [schema::<RangePageDocument>, schema::<CompactPage<'_>>].map(|of| of(generator));
+    json_schema!({"anyOf": forms})
 }
 
 /// Returns the schema of a streamed change feed.
@@ -365,7 +372,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Bucket(Right::Read),
         description: "List a page of the keys and values that the bucket's creation hid on unreachable members",
         parameters: &["cursor", "timeout"],
-        answers: &[ok(&[json_of::<RangePageDocument>()])],
+        answers: &[ok(&[BodyFormat { schema: page_schema, ..json_of::<RangePageDocument>() }])],
         problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
         serve: Some(|call| Box::pin(buckets::list_stranded(call))),
         ..GET

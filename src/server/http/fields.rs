@@ -96,6 +96,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field("start_b64", ValueFormat::Pattern(BASE64), "`start` in base64url or base64"),
     field("end", ValueFormat::Text, "exclusive upper bound of the keys, also with `reverse`; encoded like `prefix`"),
     field("end_b64", ValueFormat::Pattern(BASE64), "`end` in base64url or base64"),
+    field(
+        "compact",
+        BOOLEAN,
+        "return each key and value once, as text where possible, and without dots and write times",
+    ),
     field("reverse", BOOLEAN, "list the highest key first"),
     field(
         "limit",
@@ -178,6 +183,7 @@ pub(super) const LIST: &[&str] = &[
     "limit",
     "cursor",
     "values",
+    "compact",
     "consistency",
     "r",
     "timeout",

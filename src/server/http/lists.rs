@@ -13,6 +13,7 @@ use http::Method;
 use serde::Serialize;
 
 use super::api::Api;
+use super::compact::{CompactKey, CompactPage};
 use super::explain;
 use super::negotiation;
 use super::problem::Problem;
@@ -35,12 +36,16 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let is_in_group = range.is_in_one_group(&options, group_by(api, &bucket));
     let r = if is_in_group { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
     let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
+    let is_compact = call.query.boolean("compact")?.unwrap_or(false);
     let to_head = call.parts.method == Method::HEAD;
     let begun = call.begun;
     drop(call);
     let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
-        return explain::json(api, begun, &document(&bucket, &page));
+        return match is_compact {
+            true => explain::json(api, begun, &CompactPage::new(&bucket, &page)),
+            false => explain::json(api, begun, &document(&bucket, &page)),
+        };
     }
     let mut answer = typed_response(Bytes::new(), LINES_TYPE);
     if !to_head {
@@ -49,6 +54,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
             bucket,
             range,
             options,
+            is_compact,
             left: limit.unwrap_or(u64::MAX),
             page: Some(page),
             gaps: GapsSeen::default(),
@@ -92,6 +98,7 @@ struct KeyStream {
     bucket: Bucket,
     range: ListRange,
     options: ListOptions,
+    is_compact: bool,
     /// Number of keys remaining under the request's limit.
     left: u64,
     /// The first page, fetched before the response started.
@@ -127,7 +134,12 @@ impl KeyStream {
                 }
                 Err(error) => return self.end(text, Some(error)),
             };
-            page.keys.iter().for_each(|key| append_json_line(&mut text, &RangeKeyDocument::from(key)));
+            for key in &page.keys {
+                match self.is_compact {
+                    true => append_json_line(&mut text, &CompactKey::from(key)),
+                    false => append_json_line(&mut text, &RangeKeyDocument::from(key)),
+                }
+            }
             let listed = page.keys.len() as u64;
             self.gaps.add(&page.gaps);
             self.keys += listed;

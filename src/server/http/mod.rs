@@ -21,6 +21,7 @@ mod cached_keys;
 mod changes;
 mod client_api;
 mod codes;
+mod compact;
 mod console;
 mod discovery;
 mod elements;

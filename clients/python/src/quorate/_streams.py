@@ -10,7 +10,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import Codec
-from ._errors import IncompleteListingError, RequestError
+from ._errors import ErrorCode, IncompleteListingError, RequestError
 from ._explain import Explain, decode_explain
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
@@ -83,7 +83,8 @@ def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[s
 
 def _decode_entries(items: list[Document], codec: Codec[T], explain: Explain | None = None) -> list[Entry[T]]:
     def decode(item: Document) -> Entry[T]:
-        entry = wire.decode_entry(item["key_b64"], item.get("values") or [], item["etag"], codec)
+        key_b64 = item.get("key_b64") or wire.encode_key(item["key"])
+        entry = wire.decode_entry(key_b64, item.get("values") or [], item["etag"], codec)
         return replace(entry, context=item.get("context"), explain=explain)
 
     return [decode(item) for item in items]
@@ -92,7 +93,7 @@ def _decode_entries(items: list[Document], codec: Codec[T], explain: Explain | N
 class Listing(Stream[Entry[T]]):
     def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
         self._bucket, self._options = bucket, bucket.defaults | checked(options, ListOptions)
-        self._query = _page_query(prefix, self._options, values=values)
+        self._query = _page_query(prefix, self._options, values=values) | {"compact": True}
         for bound in ("start", "end"):
             if self._options.get(bound) is not None:
                 self._query[f"{bound}_b64"] = wire.encode_key(self._options[bound], is_prefix=True)
@@ -113,7 +114,13 @@ class Listing(Stream[Entry[T]]):
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
         request.explain = self._options.get("explain", False)
         timeout = self._options.get("timeout")
-        entries, cursor, missing, explain = yield from self._bucket.nodes.call(request, decode, timeout)
+        try:
+            entries, cursor, missing, explain = yield from self._bucket.nodes.call(request, decode, timeout)
+        except RequestError as refusal:
+            # Releases before 0.6.0 reject `compact`.
+            if refusal.code != ErrorCode.BAD_PARAMETER or not self._query.pop("compact", False):
+                raise
+            return (yield from self._request())
         if missing and not self._options.get("allow_gaps"):
             error = IncompleteListingError(
                 f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"

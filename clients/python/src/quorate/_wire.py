@@ -158,7 +158,7 @@ def object_request(bucket: str, document: Document) -> Request:
 def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec: Codec[T]) -> Entry[T]:
     live = [
         Sibling(
-            from_base64(sibling["value_b64"]),
+            from_base64(sibling["value_b64"]) if "value_b64" in sibling else sibling["value"].encode(),
             sibling.get("content_type"),
             sibling.get("meta", {}),
             datetime.fromisoformat(sibling["expires_at"]) if sibling.get("expires_at") else None,
