@@ -262,8 +262,11 @@ fn is_listing(body: &RequestBody) -> bool {
 fn newest_keys_take_two_peer_calls_among_twelve_nodes_with_one_down() {
     sim(1, |time| async move {
         let world = grouped(time, Setup::new(1, 12), "siblings").await;
-        for number in 0..100 {
+        for number in 0..=100 {
             put(&*world.cluster.kv(0).unwrap(), &format!("room/{number:03}"), Level::All).await;
+        }
+        for deleted in ["room/090", "room/100"] {
+            replace(&*world.cluster.kv(0).unwrap(), id(BUCKET, deleted), None, Level::All).await.unwrap();
         }
         let owners = world.owners(&id(BUCKET, "room"));
         assert_eq!(owners, world.owners(&id(BUCKET, "room/007")));
@@ -338,6 +341,64 @@ fn long_run_of_expired_keys_ends_the_page_early() {
         let rest = ListOptions { cursor: first.cursor, ..room(Level::One, 20) };
         assert_eq!(list(&*kv, &ListRange::default(), rest).await.unwrap().len(), 1);
     });
+}
+
+#[test]
+fn expired_write_hides_the_value_on_a_replica_that_missed_it() {
+    for mode in ["siblings", "lww"] {
+        for prefix in ["room/", ""] {
+            sim(1, |time| async move {
+                let world = grouped(time, Setup { hints: false, ..Setup::new(1, 3) }, mode).await;
+                let kv = world.cluster.kv(0).unwrap();
+                let expiring = WriteOptions { ttl: quorate::kv::Lifetime::For(SECOND), ..WriteOptions::default() };
+                put(&*kv, "room/expired", Level::All).await;
+                kv.put(id(BUCKET, "room/live"), "old".into(), WriteOptions { w: Level::All, ..expiring.clone() })
+                    .await
+                    .unwrap();
+                world.lose(|_, to, body| to == 2 && matches!(body, RequestBody::Write(_) | RequestBody::Writes(_)));
+                let context = Some(kv.get(id(BUCKET, "room/expired"), ReadOptions::default()).await.unwrap().context);
+                kv.put(id(BUCKET, "room/expired"), "new".into(), WriteOptions { context, ..expiring }).await.unwrap();
+                replace(&*kv, id(BUCKET, "room/live"), Some("new".into()), Level::Quorum).await.unwrap();
+                time.sleep(2 * SECOND).await;
+                world.heal();
+
+                let lagging = world.cluster.kv(2).unwrap();
+                for (r, expected) in [(Level::One, "room/expired"), (Level::Quorum, "room/live")] {
+                    let options = ListOptions { prefix: prefix.into(), ..room(r, 20) };
+                    let keys = list(&*lagging, &ListRange::default(), options).await.unwrap();
+                    assert_eq!(
+                        Vec::from_iter(keys.iter().map(|key| key.view.key.to_string())),
+                        [expected],
+                        "{mode}, {prefix:?}"
+                    );
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn expired_values_do_not_fill_the_replies() {
+    for mode in ["siblings", "linearizable"] {
+        sim(1, |time| async move {
+            let world = grouped(time, Setup { partitions: 1, ..Setup::new(1, 3) }, mode).await;
+            let kv = world.cluster.kv(0).unwrap();
+            let options = WriteOptions { ttl: quorate::kv::Lifetime::For(SECOND), ..WriteOptions::default() };
+            for number in 0..12 {
+                kv.put(id(BUCKET, &format!("room/{number}")), vec![0; 500_000].into(), options.clone()).await.unwrap();
+            }
+            put(&*kv, "room/live", Level::Quorum).await;
+            time.sleep(10 * SECOND).await;
+
+            let calls = || world.cluster.node(0).unwrap().metrics().lists.asked.get();
+            for prefix in ["room/", ""] {
+                let before = calls();
+                let options = ListOptions { prefix: prefix.into(), ..room(Level::Quorum, 20) };
+                assert_eq!(list(&*kv, &ListRange::default(), options).await.unwrap().len(), 1);
+                assert_eq!(calls() - before, 1, "{mode}, {prefix:?}");
+            }
+        });
+    }
 }
 
 #[test]

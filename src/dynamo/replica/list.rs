@@ -12,6 +12,7 @@
 mod deferred;
 mod next_keys;
 mod range;
+mod records;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -21,7 +22,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 
 pub(super) use self::next_keys::NextKeys;
-use self::range::RangeQuery;
+pub(crate) use self::range::RangeQuery;
+use self::records::RecordScan;
 use super::class::bucket_prefix;
 use super::index::{ListVisibility, has_expired, index_visibility};
 use super::place::Place;
@@ -29,14 +31,18 @@ use super::shard::{Op, Shard};
 use super::{Replica, ReplicaError};
 use crate::platform::env::Clock;
 use crate::platform::storage::Keyspace;
+use crate::platform::transport::messages::lists::ListSavings;
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::quorum::list::{Merge, MergeStep};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, Digest, ListRange, Mono, PartitionId, Wall};
 
 /// Maximum index entries scanned per storage job. Small in tests, so that a listing takes several jobs.
 const SCANNED: usize = if cfg!(test) { 64 } else { 2048 };
 /// Cost of reading one record, in index entries.
 const READ_COSTS: usize = if cfg!(test) { 1 } else { 16 };
+/// Number of keys in a chunk from which an iterator over their records is cheaper than lookups.
+const MIN_SCANNED_RECORDS: usize = 8;
 /// Maximum deleted keys skipped per chunk. A listing cannot advance until it has a chunk of every partition.
 const MAX_SKIPPED: usize = 32;
 /// Maximum record bytes read per storage job.
@@ -92,6 +98,10 @@ pub struct Listing {
 }
 
 impl LocalListEntry {
+    const fn is_expired(&self) -> bool {
+        self.siblings == 0 && self.expired > 0
+    }
+
     fn record_bytes(&self) -> usize {
         self.record.as_ref().map_or(0, Bytes::len)
     }
@@ -116,18 +126,22 @@ impl Replica {
         wanted: &LocalListQuery,
         deadline: Mono,
     ) -> Result<Listing, ReplicaError> {
-        self.list_range(partitions, wanted, &ListRange::default(), deadline).await
+        let wanted = RangeQuery {
+            query: wanted.clone(),
+            range: ListRange::default(),
+            savings: ListSavings::default(),
+            kind: None,
+        };
+        self.list_range(partitions, &wanted, deadline).await
     }
 
-    /// Like [`Self::list`], within `range`. The query's `after` and the listed keys are positions in it.
+    /// Like [`Self::list`], within a range. The query's `after` and the listed keys are positions in it.
     pub(crate) async fn list_range(
         &self,
         partitions: &[PartitionId],
-        wanted: &LocalListQuery,
-        range: &ListRange,
+        wanted: &RangeQuery,
         deadline: Mono,
     ) -> Result<Listing, ReplicaError> {
-        let wanted = &RangeQuery { query: wanted.clone(), range: range.clone() };
         let mut listing = Listing::default();
         let (mut merge, mut streams) = (Merge::<LocalListEntry>::default(), Vec::with_capacity(partitions.len()));
         for &partition in partitions {
@@ -136,11 +150,12 @@ impl Replica {
                 None => streams.push(partition),
             }
         }
-        let end = range.is_plain().then(|| self.inner.next_keys.narrow(&mut streams, wanted)).flatten();
+        let end = wanted.range.is_plain().then(|| self.inner.next_keys.narrow(&mut streams, wanted)).flatten();
         streams.iter().for_each(|_| _ = merge.open(wanted.after.clone()));
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
-        let (mut keys, mut bytes, mut loaded_bytes) = (Vec::new(), 0, 0);
+        let (mut keys, mut bytes, mut loaded_bytes) = (Vec::with_capacity(piece), 0, 0);
+        let mut dead = 0;
         // On a slow disk, the merge must leave time to reach every partition, and then to load the first keys' records.
         let began = self.inner.clock.now();
         let defer_records_at = began + deadline.since(began) / 4;
@@ -155,9 +170,10 @@ impl Replica {
                 MergeStep::Key(key, entries) => {
                     for (at, listed) in entries {
                         bytes += key.len() + listed.record_bytes();
+                        dead += usize::from(listed.siblings == 0);
                         keys.push((streams[at], key.clone(), listed));
                     }
-                    if keys.len() >= wanted.keys || bytes >= wanted.bytes {
+                    if wanted.counted(keys.len(), dead) >= wanted.keys || bytes >= wanted.bytes {
                         listing.whole = Some(key);
                         break;
                     }
@@ -190,7 +206,7 @@ impl Replica {
                 }
             }
         }
-        if wanted.records && keys.iter().any(|(.., listed)| listed.record.is_none()) {
+        if wanted.records && keys.iter().any(|(.., listed)| wanted.lacks_record(listed)) {
             keys = self.load_deferred_records(keys, wanted, deadline, &mut listing).await?;
         }
         // Drop partial results of failed partitions. Also drop fully expired objects, to agree with replicas that have
@@ -316,6 +332,9 @@ impl Shard {
             false => self.storage.scan(Keyspace::Index, from, to),
             true => self.storage.scan_reverse(Keyspace::Index, from, to),
         };
+        let scans_records = wanted.records && max >= MIN_SCANNED_RECORDS;
+        let mut records = RecordScan(scans_records.then(|| self.storage.scan_records(from, to, wanted.range.reverse)));
+        let mut dead = 0;
         let (mut keys, mut passed) = (Vec::with_capacity(max.min(SCANNED)), Vec::new());
         let remember = |passed: &[Bytes], is_complete| {
             if wanted.range.is_plain() {
@@ -333,10 +352,11 @@ impl Shard {
                 return Ok((keys, None));
             }
             budget.entries = budget.entries.saturating_sub(1);
-            if let Some(listed) = self.list_entry(partition, &stored, &entry, wanted, budget)? {
+            if let Some(listed) = self.list_entry(partition, &stored, &entry, wanted, &mut records, budget)? {
+                dead += usize::from(listed.siblings == 0);
                 keys.push((key.clone(), listed));
             }
-            if keys.len() >= max || scanned >= keys.len() + MAX_SKIPPED || budget.is_spent() {
+            if wanted.counted(keys.len(), dead) >= max || scanned >= keys.len() + MAX_SKIPPED || budget.is_spent() {
                 remember(&passed, false);
                 return Ok((keys, Some(key)));
             }
@@ -352,12 +372,14 @@ impl Shard {
         stored: &Bytes,
         entry: &[u8],
         wanted: &RangeQuery,
+        records: &mut RecordScan<'_>,
         budget: &mut JobBudget<'_>,
     ) -> Result<Option<LocalListEntry>, ReplicaError> {
         if self.health.is_quarantined(stored) {
             return Err(ReplicaError::Damaged);
         }
-        match index_visibility(entry) {
+        let indexed = index_visibility(entry);
+        match indexed {
             Some((_, ListVisibility::Dead)) if !wanted.dead => return Ok(None),
             Some((digest, ListVisibility::Dead)) if !wanted.records => {
                 return Ok(Some(LocalListEntry { digest, siblings: 0, expired: 0, record: None }));
@@ -367,6 +389,9 @@ impl Shard {
             }
             Some((digest, ListVisibility::Read)) => match has_expired(entry, wanted.now) {
                 Some(true) if !wanted.dead => return Ok(None),
+                Some(true) if !wanted.reads_expired() => {
+                    return Ok(Some(LocalListEntry { digest, siblings: 0, expired: 1, record: None }));
+                }
                 Some(false) if !wanted.records => {
                     return Ok(Some(LocalListEntry { digest, siblings: 1, expired: 0, record: None }));
                 }
@@ -376,18 +401,30 @@ impl Shard {
         }
         budget.entries = budget.entries.saturating_sub(READ_COSTS);
         let place = Place { partition, leaf: 0, stored: stored.clone() };
-        let Some(record) = self.read(&place)? else {
+        let record = match records.advance_to(stored) {
+            None => self.read(&place)?,
+            scanned => scanned,
+        };
+        let Some(record) = record else {
             // An indexed key without a record indicates corruption.
             return Err(self.quarantine(&place, "the key has an index entry but no record"));
         };
         budget.bytes = budget.bytes.saturating_sub(record.len());
+        let digest = digest_of_record(&record);
+        // The usual record needs no decoding, because the index's digest shows that it is intact.
+        let has_plain_values = matches!(wanted.kind, Some(BucketKind::Siblings | BucketKind::LastWriteWins));
+        if has_plain_values && indexed == Some((digest, ListVisibility::Lasts(1))) {
+            return Ok(Some(LocalListEntry { digest, siblings: 1, expired: 0, record: Some(record) }));
+        }
         let object = decode_object(record.clone()).map_err(|error| self.quarantine(&place, &error.to_string()))?;
         let (siblings, expired) = sibling_counts(&object, wanted.now);
         if siblings == 0 && !wanted.dead {
             return Ok(None);
         }
-        let digest = digest_of_record(&record);
-        Ok(Some(LocalListEntry { digest, siblings, expired, record: wanted.records.then_some(record) }))
+        let listed = LocalListEntry { digest, siblings, expired, record: None };
+        let is_omitted =
+            wanted.savings.omits_expired && listed.is_expired() && !object.is_locked() && !object.has_promise();
+        Ok(Some(LocalListEntry { record: (wanted.records && !is_omitted).then_some(record), ..listed }))
     }
 }
 

@@ -83,6 +83,7 @@ pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStat
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
 pub(crate) use ingest::{PageLoader, Pages};
+pub(crate) use list::RangeQuery;
 pub use list::{Listing, LocalListEntry, LocalListQuery};
 pub(crate) use mergeable::WriteFailure;
 pub(crate) use observer::{Change, CommitObserver};

@@ -68,7 +68,9 @@ impl Kv for Node {
         let request = describe::list(&self.inner.state, &bucket, &range, &options);
         observe(&self.inner.state, request, Some(Metric::Listing), false, move |trace| {
             let options = ListOptions { trace, ..options };
-            Box::pin(async move { list_range(&self.inner.requests, &bucket, &range, options, ListMode::Usual).await })
+            Box::pin(async move {
+                list_range(&self.inner.requests, &bucket, &range, options, ListMode::WithoutExpired).await
+            })
         })
     }
 

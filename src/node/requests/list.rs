@@ -14,8 +14,8 @@ use crate::datatypes::redis::paged;
 use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage, ReadAnswer,
-    ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
+    ContextToken, ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage,
+    ReadAnswer, ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
 };
 use crate::protocol::causality::TokenKeys;
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
@@ -143,7 +143,8 @@ impl PageBuilder<'_> {
     fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
         let object = found.object.as_ref().filter(|_| self.plan.values);
         let context = object.and_then(|object| match object.is_register() {
-            false => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
+            false if object.is_mergeable() => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
+            false => Some(ContextToken(self.token_keys.sign_context(&id, self.generation, object.context()))),
             // The coordinator gives a version that is known to be chosen as the ETag.
             true if found.digest == ETag::from(object.register_version()).digest => {
                 Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)

@@ -115,6 +115,15 @@ impl Storage for DelayedStorage {
         self.store.scan_reverse(keyspace, from, to)
     }
 
+    fn scan_records<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.store.scan_records(from, to, reverse)
+    }
+
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         if durability == Durability::Flush {
             self.delay.wait();

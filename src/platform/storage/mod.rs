@@ -218,6 +218,17 @@ pub trait Storage: Send + Sync + 'static {
         }
     }
 
+    /// Scans a few records that clients are likely to read again, so that they are worth caching.
+    #[doc(hidden)]
+    fn scan_records<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        if reverse { self.scan_reverse(Keyspace::Objects, from, to) } else { self.scan(Keyspace::Objects, from, to) }
+    }
+
     /// Applies a batch atomically and in order. The batch becomes readable, and the call returns, only once it has the
     /// requested durability.
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError>;

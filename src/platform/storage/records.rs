@@ -213,6 +213,15 @@ impl Storage for RecordCache {
         self.store.scan_reverse(keyspace, from, to)
     }
 
+    fn scan_records<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.store.scan_records(from, to, reverse)
+    }
+
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         self.commit_and_evict(batch, |batch| self.store.commit(batch, durability))
     }

@@ -48,7 +48,7 @@ use rocksdb::{
     checkpoint::Checkpoint, properties,
 };
 
-use self::scan::{Scan, successor};
+use self::scan::{Caching, Scan, successor};
 use tracing::warn;
 
 use super::directories::{self, Directories};
@@ -268,7 +268,7 @@ impl Storage for RocksStorage {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        Scan::open(self, keyspace, from, to, Direction::Forward)
+        Scan::open(self, keyspace, from, to, Direction::Forward, Caching::of_long_scan(keyspace))
     }
 
     fn scan_reverse<'a>(
@@ -277,7 +277,17 @@ impl Storage for RocksStorage {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        Scan::open(self, keyspace, from, to, Direction::Reverse)
+        Scan::open(self, keyspace, from, to, Direction::Reverse, Caching::of_long_scan(keyspace))
+    }
+
+    fn scan_records<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        let direction = if reverse { Direction::Reverse } else { Direction::Forward };
+        Scan::open(self, Keyspace::Objects, from, to, direction, Caching::Fill)
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {

@@ -123,6 +123,10 @@ impl TokenKeys {
         (draft.token(TokenKind::Context), draft.token(TokenKind::Floor))
     }
 
+    pub(crate) fn sign_context(&self, id: &ObjectId, generation: u64, vector: &VersionVector) -> String {
+        TokenBuilder::new(&self.0, id, generation, vector).token(TokenKind::Context)
+    }
+
     /// Like [`TokenKeys::sign_both`], for a context and a floor that differ.
     pub(crate) fn sign_each(
         &self,

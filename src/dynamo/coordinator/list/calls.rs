@@ -12,7 +12,7 @@ use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal,
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::dynamo::peers::ExtensionError;
 use crate::platform::transport::messages::lists::{
-    List, ListInRange, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+    List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::causality::decode_object;
@@ -59,6 +59,7 @@ pub(super) struct ListCall {
     values: bool,
     trace: Option<TraceId>,
     limit: CallLimit,
+    savings: ListSavings,
 }
 
 impl ListCall {
@@ -76,7 +77,12 @@ impl ListCall {
             values: plan.values,
             trace: plan.trace,
             limit,
+            savings: ListSavings::default(),
         }
+    }
+
+    pub(super) fn with_savings(self, savings: ListSavings) -> Self {
+        Self { savings, ..self }
     }
 
     pub(super) async fn send(self, store: StoreId, list: List, deadline: Mono) -> ListReply {
@@ -111,15 +117,21 @@ impl ListCall {
         let peers = inner.peers.traced(self.trace);
         let read_layout = self.snapshot.read_version();
         inner.metrics.lists.asked.inc();
-        let body = if self.range.is_plain() {
-            let reply = peers.call(store, RequestBody::List(list), read_layout, budget).await;
-            reply.map_err(|error| classify_call_error(&error))?.tell
+        let request = ListInRange { list, range: (&self.range).into(), read_layout, savings: self.savings };
+        let can_save = self.savings != ListSavings::default() && peers.may_support::<ListInRange>(store);
+        let reply = if can_save || !self.range.is_plain() {
+            peers.send(store, &request, budget).await
         } else {
-            match peers.send(store, &ListInRange { list, range: (&self.range).into(), read_layout }, budget).await {
-                Ok(reply) => reply.tell,
-                Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
-                Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
+            Err(ExtensionError::Unsupported)
+        };
+        let body = match reply {
+            Ok(reply) => reply.tell,
+            Err(ExtensionError::Unsupported) if self.range.is_plain() => {
+                let reply = peers.call(store, RequestBody::List(request.list), read_layout, budget).await;
+                reply.map_err(|error| classify_call_error(&error))?.tell
             }
+            Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
+            Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
         };
         match body {
             Some(ReplyBody::Listed(listed)) => Ok(listed),
@@ -139,7 +151,7 @@ impl ListCall {
         let current = inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
         let counted = [self.snapshot.read_version()];
         let named = RequestLayouts { sender: inner.me, newest: current.newest().version(), counted: &counted };
-        let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.range, budget).await;
+        let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.range, self.savings, budget).await;
         listed.map_err(|refused| match refused.tell {
             Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
             _ => NoVote::Failed,
@@ -151,7 +163,7 @@ impl ListCall {
         let ListedKey { key, digest, siblings, expired, record } = reply;
         let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
         let object = record.map(decode_object).transpose().ok()?;
-        let is_well_formed = object.is_some() || !wants_object;
+        let is_well_formed = object.is_some() || !wants_object || self.savings.omits_expired && siblings == 0;
         let digest = Digest::from_slice(&digest)?;
         is_well_formed.then_some((key, FoundKey { digest, siblings, expired, object, bytes }))
     }

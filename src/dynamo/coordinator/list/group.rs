@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::calls::{CallLimit, ListCall};
+use super::page_digest::PageDigest;
 use super::{FoundKey, ListPlan, ListRules};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
@@ -16,7 +17,7 @@ use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
-use crate::platform::transport::messages::lists::List;
+use crate::platform::transport::messages::lists::{List, ListSavings};
 use crate::protocol::quorum::list::{KeyRangeReply, Keys as _, compare};
 use crate::protocol::quorum::{Level, NoVote, Requirement};
 use crate::protocol::ring::BucketKind;
@@ -25,6 +26,8 @@ use crate::protocol::types::{Key, ListRange, Mono, ObjectId, StoreId};
 const MAX_SCANNED: usize = 16_384;
 /// Least and greatest number of keys per round once a page has met deleted keys.
 const SCAN_BATCH: (usize, usize) = (256, 4096);
+/// Number of deleted keys that a replica passes without needing another round.
+const SPARE_DEAD_KEYS: u32 = 64;
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(5);
 
 /// A page of a group's keys, by position.
@@ -56,6 +59,16 @@ struct Round {
     after: Bytes,
     keys: usize,
     bytes: usize,
+    /// The reply of the replicas that send no objects.
+    check: Detail,
+}
+
+/// The detail in which a replica describes its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Objects,
+    KeyDigests,
+    PageDigest,
 }
 
 impl<'a> GroupRead<'a> {
@@ -126,7 +139,12 @@ impl<'a> GroupRead<'a> {
             .feasible(|store| up.is_up(store))
             .map_err(|short| coordinator.unavailable_error(&self.located, &short))?;
         let mut page = GroupPage { keys: Vec::new(), upto: None, layout: self.located.snapshot.read_version() };
-        let mut round = Round { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes.min(SMALL_PAGE_BYTES) };
+        let mut round = Round {
+            after: plan.after.clone(),
+            keys: plan.keys,
+            bytes: plan.bytes.min(SMALL_PAGE_BYTES),
+            check: Detail::PageDigest,
+        };
         let mut bytes = 0;
         let mut scanned = 0;
         let mut slot = None;
@@ -162,7 +180,13 @@ impl<'a> GroupRead<'a> {
             }
             let skipped = scanned - page.keys.len();
             let ahead = if skipped == 0 { 0 } else { (2 * skipped).clamp(SCAN_BATCH.0, SCAN_BATCH.1) };
-            round = Round { after, keys: (plan.keys - page.keys.len()).max(ahead), bytes: plan.bytes - bytes };
+            // A reply with objects may well reach its byte limit, and so end at another key than the others.
+            round = Round {
+                after,
+                keys: (plan.keys - page.keys.len()).max(ahead),
+                bytes: plan.bytes - bytes,
+                check: Detail::KeyDigests,
+            };
         }
     }
 
@@ -176,6 +200,8 @@ impl<'a> GroupRead<'a> {
         }
         let found = entries.swap_remove(entries.iter().position(|entry| entry.object.is_some()).unwrap_or(0));
         let needs_read = match &found.object {
+            // The replica that sends objects has left out an expired one, which therefore has no lock or promise.
+            None if found.siblings == 0 => self.located.route.live.len() > 1,
             None => self.needs_objects(),
             // Equal replies show that a proposal is chosen only if they are from the only live layout.
             Some(object) if self.is_linearizable => {
@@ -186,7 +212,9 @@ impl<'a> GroupRead<'a> {
         if !is_agreed || needs_read {
             return Some(None);
         }
-        self.rules.join(position, vec![found]).map(Some)
+        entries.clear();
+        entries.push(found);
+        self.rules.join(position, entries).map(Some)
     }
 
     fn has_timeouts(&self) -> bool {
@@ -197,7 +225,8 @@ impl<'a> GroupRead<'a> {
         self.plan.values || self.is_linearizable
     }
 
-    /// Returns the replies of a quorum. A replica that fails is replaced, and one that is slow is hedged.
+    /// Returns the replies of a quorum, without those whose page digest equals the first one's. A replica that fails is
+    /// replaced, and one that is slow is hedged.
     async fn ask_quorum(&mut self, round: &Round) -> Result<Vec<KeyRangeReply<FoundKey>>, Error> {
         let inner = &self.coordinator.inner;
         let clock = &inner.env.clock;
@@ -208,12 +237,15 @@ impl<'a> GroupRead<'a> {
         let mut awaited = Vec::new();
         let mut answered = Vec::new();
         let mut replies = Vec::new();
+        // Their replicas stay awaited until there is a reply to compare with.
+        let mut digests = Vec::new();
         // The first replica sends objects, and so does any that is asked later, because it may replace that one.
         let mut is_first_batch = true;
         let mut hedge = self.hedge_delay(&unasked).map(|delay| clock.sleep(delay));
         loop {
             while let Some(store) = self.take_needed(&mut unasked, &[&awaited[..], &answered[..]].concat()) {
-                pending.push(Box::pin(self.ask(store, round, !is_first_batch || awaited.is_empty())));
+                let detail = if is_first_batch && !awaited.is_empty() { round.check } else { Detail::Objects };
+                pending.push(Box::pin(self.ask(store, round, detail)));
                 awaited.push(store);
             }
             is_first_batch = false;
@@ -223,7 +255,7 @@ impl<'a> GroupRead<'a> {
             if pending.is_empty() {
                 let is_late = time_left(self.deadline, clock.now()).is_zero();
                 let code = if is_late { ErrorCode::ReadTimeout } else { ErrorCode::ReplicasFailed };
-                return Err(self.failure(code, answered.len()));
+                return Err(self.failure(code, answered.len() + digests.len()));
             }
             let reply = tokio::select! {
                 biased;
@@ -236,24 +268,35 @@ impl<'a> GroupRead<'a> {
                     && let Some(store) = self.take_needed(&mut unasked, &answered)
                 {
                     inner.metrics.quorum.hedges.inc();
-                    pending.push(Box::pin(self.ask(store, round, true)));
+                    pending.push(Box::pin(self.ask(store, round, Detail::Objects)));
                     awaited.push(store);
                 }
                 continue;
             };
-            awaited.retain(|other| *other != store);
-            match reply {
-                Ok(reply) => {
+            match reply.map(|reply| (PageDigest::sent_in(&reply), reply)) {
+                Ok((Some(digest), _)) => digests.push((store, digest)),
+                Ok((None, reply)) => {
                     answered.push(store);
                     replies.push(reply);
                 }
                 Err(reason) => {
+                    awaited.retain(|other| *other != store);
                     self.failed.push((store, reason));
                     if self.coordinator.layouts_changed(&self.located.snapshot) {
-                        return Err(self.failure(ErrorCode::ReplicasFailed, answered.len()));
+                        return Err(self.failure(ErrorCode::ReplicasFailed, answered.len() + digests.len()));
                     }
                 }
             }
+            if let Some(first) = replies.first() {
+                for (store, digest) in digests.drain(..) {
+                    if digest == PageDigest::of_keys(first) {
+                        answered.push(store);
+                    } else {
+                        pending.push(Box::pin(self.ask(store, round, Detail::KeyDigests)));
+                    }
+                }
+            }
+            awaited.retain(|store| !answered.contains(store));
         }
     }
 
@@ -281,18 +324,23 @@ impl<'a> GroupRead<'a> {
         &self,
         store: StoreId,
         round: &Round,
-        sends_objects: bool,
+        detail: Detail,
     ) -> impl Future<Output = (StoreId, Result<KeyRangeReply<FoundKey>, NoVote>)> + Send + use<> {
         let list = List {
             partitions: vec![self.located.place.partition.0],
             after: round.after.clone(),
-            records: sends_objects && self.needs_objects(),
+            records: detail == Detail::Objects && self.needs_objects(),
             dead: true,
             ..self.plan.request(self.located.generation, round.keys, round.bytes)
         };
         let call =
             ListCall::new(self.coordinator, self.plan, self.range, Arc::clone(&self.located.snapshot), self.limit);
-        let reply = call.send(store, list, self.deadline);
+        let savings = ListSavings {
+            omits_expired: true,
+            spare_dead_keys: SPARE_DEAD_KEYS,
+            page_digest: detail == Detail::PageDigest,
+        };
+        let reply = call.with_savings(savings).send(store, list, self.deadline);
         async move {
             let reply =
                 reply.await.and_then(|(reply, _)| reply.unable.first().map(|(_, why)| *why).map_or(Ok(reply), Err));

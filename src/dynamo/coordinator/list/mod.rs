@@ -14,6 +14,7 @@
 
 mod calls;
 mod group;
+mod page_digest;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,7 @@ use super::state::{Coordinator, Inner, time_left};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
 use crate::platform::env::bugs;
-use crate::platform::transport::messages::lists::{List, WirePartitionEpochs};
+use crate::platform::transport::messages::lists::{List, ListSavings, WirePartitionEpochs};
 use crate::protocol::causality::{MergeRules, Object};
 use crate::protocol::quorum::list::{Cover, Gap, Keys, ListCore, ListPage, ListStep, PageBounds};
 use crate::protocol::quorum::{Level, LevelError, NoVote};
@@ -131,6 +132,9 @@ pub struct PlannedPage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ListMode {
     Usual,
+    /// Replicas send no expired values. A key that is expired on one and live on another is listed with no siblings, and the
+    /// caller must read it.
+    WithoutExpired,
     /// Also lists the deleted keys for which some replica still has a value, with no siblings.
     WithDisputed,
     /// Replicas send only the names of their live keys. A few on which they disagree are listed with no siblings, and the
@@ -194,6 +198,10 @@ impl Keys for ListRules {
             let is_disputed = !is_on_all || (self.can_cancel && !is_equal);
             let live = reply.into_iter().next()?;
             return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
+        }
+        if self.mode == ListMode::WithoutExpired && !is_equal && reply.iter().any(|found| found.object.is_none()) {
+            let live = reply.into_iter().find(|found| found.siblings > 0)?;
+            return Some(FoundKey { siblings: 0, ..live });
         }
         let is_chosen = self.is_majority && is_on_all && is_equal;
         let is_kept = self.mode == ListMode::WithDisputed && reply.iter().any(|found| found.siblings > 0);
@@ -357,7 +365,9 @@ impl Coordinator {
         // A linearizable key's ETag is in its record.
         let records =
             rules.mode != ListMode::OnlyKeys && (plan.values || joins || settings.kind() == BucketKind::Linearizable);
-        let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit);
+        let savings =
+            ListSavings { omits_expired: joins && rules.mode == ListMode::WithoutExpired, ..ListSavings::default() };
+        let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit).with_savings(savings);
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
         let cover = Cover::new(self.inner.me, requirements)

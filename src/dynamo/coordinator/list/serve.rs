@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS};
+use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS, page_digest};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
-use crate::dynamo::replica::{Listing, LocalListQuery, ReplicaError};
+use crate::dynamo::replica::{Listing, LocalListQuery, RangeQuery, ReplicaError};
 use crate::platform::transport::messages::lists::{
-    List, ListInRange, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+    List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
 use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody};
 use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
@@ -28,10 +28,11 @@ impl Coordinator {
         named: RequestLayouts<'_>,
         request: &List,
         range: &ListRange,
+        savings: ListSavings,
         budget: Duration,
     ) -> Reply {
         self.inner.metrics.lists.served.inc();
-        match scan_local_keys(self, snapshot, named, request, range, budget).await {
+        match scan_local_keys(self, snapshot, named, request, range, savings, budget).await {
             Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
             Err(refused) => refused,
         }
@@ -46,7 +47,7 @@ async fn serve_range(coordinator: Coordinator, caller: Caller, request: ListInRa
     };
     let counted = [request.read_layout];
     let named = RequestLayouts { sender: caller.hello.store, newest: caller.newest_layout, counted: &counted };
-    coordinator.serve_list(&snapshot, named, &request.list, &request.range.into(), caller.budget).await
+    coordinator.serve_list(&snapshot, named, &request.list, &request.range.into(), request.savings, caller.budget).await
 }
 
 /// Validates a list request and scans the local store. The error is the refusal to send.
@@ -56,6 +57,7 @@ pub(super) async fn scan_local_keys(
     named: RequestLayouts<'_>,
     request: &List,
     range: &ListRange,
+    savings: ListSavings,
     budget: Duration,
 ) -> Result<ListKeysReply, Reply> {
     let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
@@ -87,7 +89,8 @@ pub(super) async fn scan_local_keys(
             },
         }
     }
-    let wanted = LocalListQuery {
+    let kind = Some(layout.settings(&bucket).kind());
+    let query = LocalListQuery {
         bucket,
         generation,
         prefix: request.prefix.clone(),
@@ -98,6 +101,7 @@ pub(super) async fn scan_local_keys(
         records: request.records,
         dead: request.dead,
     };
+    let wanted = RangeQuery { query, range: range.clone(), savings, kind };
     // Leave time for the reply to reach the coordinator.
     let deadline = coordinator.inner.env.clock.now() + budget / 4 * 3;
     let replica = &coordinator.inner.replica;
@@ -106,7 +110,7 @@ pub(super) async fn scan_local_keys(
         let under = |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
         read.extend(partitions.iter().map(under));
     }
-    let listing = replica.list_range(&partitions, &wanted, range, deadline).await;
+    let listing = replica.list_range(&partitions, &wanted, deadline).await;
     let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
     // Check ownership again: data removed during the scan would be missing from the listing.
     let current_layouts = coordinator.inner.layout_manager.snapshot();
@@ -119,13 +123,13 @@ pub(super) async fn scan_local_keys(
     let gone = partitions.iter().filter(|at| !counts(at));
     unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));
     read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
-    let mut listed = listed_message(listing, unlisted);
+    let mut listed = listed_message(listing, unlisted, savings);
     read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
     listed.read = read;
     Ok(listed)
 }
 
-fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>) -> ListKeysReply {
+fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>, savings: ListSavings) -> ListKeysReply {
     let Listing { keys, whole, unable: faults } = listing;
     let to_wire = |(partition, error): (PartitionId, ReplicaError)| UnlistedPartition {
         partition: partition.0,
@@ -139,5 +143,7 @@ fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>) -> ListK
         expired: listed.expired,
         record: listed.record,
     };
-    ListKeysReply { keys: keys.into_iter().map(key).collect(), whole, unable, read: Vec::new() }
+    let keys =
+        if savings.page_digest { vec![page_digest::summarize(&keys)] } else { keys.into_iter().map(key).collect() };
+    ListKeysReply { keys, whole, unable, read: Vec::new() }
 }

@@ -18,6 +18,7 @@ use crate::dynamo::peers::Service;
 use crate::dynamo::repair::{execute_gc_step, handle_snapshot_request};
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::Hello;
+use crate::platform::transport::messages::lists::ListSavings;
 use crate::platform::transport::messages::{
     MAX_WRITES_PER_REQUEST, RefusalCode, Reply, ReplyBody, Request, RequestBody, WriteBatchReply, WriteOutcome,
 };
@@ -115,7 +116,7 @@ impl Coordinator {
                 Reply::new(ReplyBody::Snapshot(handle_snapshot_request(env, replica, layout_manager, request).await))
             }
             Some(RequestBody::List(request)) => {
-                self.serve_list(snapshot, named, &request, &ListRange::default(), budget).await
+                self.serve_list(snapshot, named, &request, &ListRange::default(), ListSavings::default(), budget).await
             }
             Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(sender, read, budget, trace).await,
             Some(RequestBody::HandedWrite(write)) => {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{JobBudget, Listing, LocalListEntry, READ_COSTS, RangeQuery, SCANNED, query_prefix};
+use super::{JobBudget, Listing, LocalListEntry, READ_COSTS, RangeQuery, RecordScan, SCANNED, query_prefix};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
@@ -35,20 +35,20 @@ impl Replica {
         let (mut page, mut bytes, mut jobs) = (Vec::with_capacity(keys.len()), 0, 0);
         for (index, (partition, key, entry)) in keys.iter().enumerate() {
             let loaded = &mut loaded_by_thread[thread_of(*partition)];
-            if entry.record.is_none() && loaded.is_empty() {
+            if wanted.lacks_record(entry) && loaded.is_empty() {
                 if jobs > 0 && self.inner.clock.now() >= deadline {
                     listing.whole = Some(keys[index - 1].1.clone());
                     break;
                 }
-                let deferred = keys[index..]
-                    .iter()
-                    .filter(|(other, _, entry)| entry.record.is_none() && thread_of(*other) == thread_of(*partition));
+                let deferred = keys[index..].iter().filter(|(other, _, entry)| {
+                    wanted.lacks_record(entry) && thread_of(*other) == thread_of(*partition)
+                });
                 let next = deferred.take(SCANNED / READ_COSTS).map(|(partition, key, _)| (*partition, key.clone()));
                 let (next, wanted) = (next.collect(), wanted.clone());
                 *loaded = self.run(*partition, move |shard| shard.load_list_entries(next, &wanted)).await?;
                 jobs += 1;
             }
-            let deferred = if entry.record.is_none() { loaded.pop_front() } else { None };
+            let deferred = if wanted.lacks_record(entry) { loaded.pop_front() } else { None };
             match deferred.unwrap_or_else(|| Ok(Some(entry.clone()))) {
                 Ok(Some(entry)) => {
                     bytes += key.len() + entry.record_bytes();
@@ -74,7 +74,9 @@ impl Shard {
         for (partition, key) in keys {
             let stored = Bytes::from(wanted.stored_key(&query_prefix(partition, wanted), &wanted.range.key_at(key)));
             loaded.push_back(match self.storage.get(Keyspace::Index, &stored) {
-                Ok(Some(entry)) => self.list_entry(partition, &stored, &entry, wanted, &mut budget),
+                Ok(Some(entry)) => {
+                    self.list_entry(partition, &stored, &entry, wanted, &mut RecordScan::default(), &mut budget)
+                }
                 Ok(None) => Ok(None),
                 Err(error) => Err(error.into()),
             });

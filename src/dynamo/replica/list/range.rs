@@ -2,15 +2,20 @@
 
 use bytes::Bytes;
 
-use super::LocalListQuery;
+use super::{LocalListEntry, LocalListQuery};
 use crate::dynamo::replica::class::prefix_end;
+use crate::platform::transport::messages::lists::ListSavings;
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::ListRange;
 
 /// A query with bounds and a direction.
 #[derive(Clone)]
-pub(super) struct RangeQuery {
-    pub(super) query: LocalListQuery,
-    pub(super) range: ListRange,
+pub(crate) struct RangeQuery {
+    pub(crate) query: LocalListQuery,
+    pub(crate) range: ListRange,
+    pub(crate) savings: ListSavings,
+    /// The bucket's kind, if known.
+    pub(crate) kind: Option<BucketKind>,
 }
 
 impl std::ops::Deref for RangeQuery {
@@ -22,6 +27,20 @@ impl std::ops::Deref for RangeQuery {
 }
 
 impl RangeQuery {
+    /// Returns whether the listing needs the record of an expired key. Only that shows a lock.
+    pub(super) fn reads_expired(&self) -> bool {
+        self.records && (matches!(self.kind, None | Some(BucketKind::Linearizable)) || !self.savings.omits_expired)
+    }
+
+    pub(super) fn lacks_record(&self, entry: &LocalListEntry) -> bool {
+        entry.record.is_none() && (self.reads_expired() || !entry.is_expired())
+    }
+
+    /// Returns how many of `keys` count toward the limit, if `dead` of them have no value.
+    pub(super) fn counted(&self, keys: usize, dead: usize) -> usize {
+        keys - dead.min(self.savings.spare_dead_keys as usize)
+    }
+
     /// Returns the storage key of `key`, given that of the query's prefix.
     pub(super) fn stored_key(&self, stored_prefix: &[u8], key: &[u8]) -> Vec<u8> {
         [&stored_prefix[..stored_prefix.len() - self.prefix.len()], key].concat()

@@ -8,6 +8,20 @@ use rocksdb::{DBRawIterator, Direction, ReadOptions};
 use super::{RocksStorage, read_error};
 use crate::platform::storage::{Entry, Keyspace, is_empty_range};
 
+/// The effect of a scan on the block cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caching {
+    Fill,
+    Bypass,
+}
+
+impl Caching {
+    /// Caching a long scan of values would evict the blocks that point reads need.
+    pub(super) fn of_long_scan(keyspace: Keyspace) -> Self {
+        if keyspace == Keyspace::Objects { Self::Bypass } else { Self::Fill }
+    }
+}
+
 /// A running scan.
 pub(super) struct Scan<'a> {
     store: &'a RocksStorage,
@@ -24,6 +38,7 @@ impl<'a> Scan<'a> {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
         direction: Direction,
+        caching: Caching,
     ) -> Box<dyn Iterator<Item = Entry> + 'a> {
         if is_empty_range(from, to) {
             return Box::new(std::iter::empty());
@@ -34,8 +49,7 @@ impl<'a> Scan<'a> {
         };
         let mut options = ReadOptions::default();
         options.set_total_order_seek(true);
-        // Caching a long scan of values would evict the blocks that point reads need.
-        options.fill_cache(keyspace != Keyspace::Objects);
+        options.fill_cache(caching == Caching::Fill);
         match from {
             Bound::Included(key) => options.set_iterate_lower_bound(key),
             Bound::Excluded(key) => options.set_iterate_lower_bound(successor(key)),

@@ -127,7 +127,21 @@ impl From<WireRange> for ListRange {
     }
 }
 
-/// A [`List`] with bounds or in reverse. Its `after` and the reply's keys are positions in that range.
+/// Ways in which a replica may shorten its reply or save a further request. Release 0.5.0 ignores them.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct ListSavings {
+    /// Whether to leave out the record of an expired key, unless it has a lock or a promise.
+    #[prost(bool, tag = "1")]
+    pub(crate) omits_expired: bool,
+    /// Number of deleted or expired keys that do not count toward the limit on keys.
+    #[prost(uint32, tag = "2")]
+    pub(crate) spare_dead_keys: u32,
+    /// Whether to send one digest in the place of all keys.
+    #[prost(bool, tag = "3")]
+    pub(crate) page_digest: bool,
+}
+
+/// A [`List`] with bounds, in reverse or with savings. Its `after` and the reply's keys are positions in that range.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ListInRange {
     #[prost(message, required, tag = "1")]
@@ -137,6 +151,8 @@ pub(crate) struct ListInRange {
     /// The layout in which the reply counts.
     #[prost(uint64, tag = "3")]
     pub(crate) read_layout: u64,
+    #[prost(message, required, tag = "4")]
+    pub(crate) savings: ListSavings,
 }
 
 impl Extension for ListInRange {
