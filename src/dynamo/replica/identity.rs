@@ -137,6 +137,8 @@ pub struct Identity {
     current: RwLock<ActorState>,
     changing: Mutex<()>,
     progress: AtomicU64,
+    /// The stored progress counter, which is ahead of `progress` until it is flushed.
+    written_progress: AtomicU64,
     /// The progress counter at startup or after the last [`Identity::catch_up`].
     known_progress: AtomicU64,
     /// Monotonic time of the last progress increment, in microseconds.
@@ -233,6 +235,7 @@ impl Identity {
             }),
             changing: Mutex::new(()),
             progress: AtomicU64::new(progress),
+            written_progress: AtomicU64::new(progress),
             known_progress: AtomicU64::new(progress),
             progress_advanced_at: AtomicU64::new(0),
             write_blocks: AtomicU8::new(WriteBlockReason::Starting as u8),
@@ -339,19 +342,39 @@ impl Identity {
     /// Durably increments the progress counter if it is due. Called on writes. Uses the monotonic clock, because the
     /// wall clock may be wrong.
     pub(super) fn advance_progress(&self) -> Result<(), StorageError> {
-        let now = self.env.clock.now();
+        self.write_progress(Durability::Flush).map(|written| self.publish_progress(written))
+    }
+
+    /// Like [`Self::advance_progress`], but shares the flush of `commit`, which must flush.
+    pub(super) fn advance_progress_with<T>(
+        &self,
+        commit: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let written = self.write_progress(Durability::Os)?;
+        commit().inspect(|_| self.publish_progress(written))
+    }
+
+    /// Stores and returns the next progress counter, if it is due.
+    fn write_progress(&self, durability: Durability) -> Result<Option<u64>, StorageError> {
         let due = Mono(self.progress_advanced_at.load(Ordering::Acquire)) + PROGRESS_INTERVAL;
-        if self.progress() > self.known_progress() && now < due {
-            return Ok(());
+        if self.progress() > self.known_progress() && self.env.clock.now() < due {
+            return Ok(None);
         }
         let _changing = self.changing.lock();
         let progress = self.progress() + 1;
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
-        self.storage.commit(batch, Durability::Flush)?;
-        self.progress_advanced_at.store(now.0, Ordering::Release);
-        self.progress.store(progress, Ordering::Release);
-        Ok(())
+        self.storage.commit(batch, durability)?;
+        self.written_progress.store(progress, Ordering::Release);
+        Ok(Some(progress))
+    }
+
+    /// Lets peers see a flushed counter. If they saw one that a power loss can undo, that would look like a rollback.
+    fn publish_progress(&self, flushed: Option<u64>) {
+        if let Some(progress) = flushed {
+            self.progress_advanced_at.store(self.env.clock.now().0, Ordering::Release);
+            self.progress.fetch_max(progress, Ordering::AcqRel);
+        }
     }
 
     /// Returns whether this directory ran `generation` with a different boot nonce, so that the run a peer saw belongs
@@ -447,12 +470,13 @@ impl Identity {
     pub fn catch_up(&self, generation: u64, progress: u64) -> Result<(), StorageError> {
         let _changing = self.changing.lock();
         let generation = self.generation().max(generation.saturating_add(1));
-        let progress = self.progress().max(progress.saturating_add(1));
+        let progress = self.written_progress.load(Ordering::Acquire).max(progress.saturating_add(1));
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
         *self.generation.write() = generation;
+        self.written_progress.store(progress, Ordering::Release);
         self.known_progress.store(progress, Ordering::Release);
         self.progress.store(progress, Ordering::Release);
         Ok(())

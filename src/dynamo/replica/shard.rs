@@ -424,20 +424,14 @@ impl Shard {
         self.metrics.replica.commit_objects.observe(waiting.len() as f64);
         let nothing_new = batch.is_empty();
         let began = self.env.clock.now();
-        if !nothing_new && let Err(error) = self.identity.advance_progress() {
-            self.enter_read_only(&error);
-            return (
-                std::time::Duration::ZERO,
-                CommitReplies { waiting, result: Err(ReplicaError::from_commit(&error)) },
-            );
-        }
         let committed = match durability {
             // An earlier commit of the same data may still be unflushed.
             Durability::Flush if nothing_new && (always_flushes || self.durability == Durability::Os) => {
                 self.storage.flush().map(|committed| (committed, CommitRole::Leader))
             }
             _ if nothing_new => Ok((Committed::default(), CommitRole::Leader)),
-            _ => self.commit_batch(batch, durability),
+            Durability::Flush => self.identity.advance_progress_with(|| self.commit_batch(batch, durability)),
+            Durability::Os => self.identity.advance_progress().and_then(|()| self.commit_batch(batch, durability)),
         };
         match committed {
             Ok((committed, role)) => {
