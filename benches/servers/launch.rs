@@ -65,6 +65,15 @@ pub(crate) fn quorate_with_joiners(
     })
 }
 
+/// Runs a command of the `quorate` binary to its end.
+pub(crate) async fn command(binary: &Path, arguments: &[&str]) -> Result<()> {
+    let output = tokio::process::Command::new(binary).args(arguments).kill_on_drop(true).output().await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(format!("quorate {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)).into())
+}
+
 pub(crate) fn etcd(protocol: Protocol, first_port: u16) -> Result<Plan> {
     let ports = free_ports::<2>(first_port, 3)?;
     let members = ports.iter().map(|[_, peer]| format!("{peer}=http://127.0.0.1:{peer}")).collect::<Vec<_>>().join(",");

@@ -63,6 +63,11 @@ pub(crate) fn key(index: u64) -> String {
     format!("user{:016x}", index.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
+/// Returns the value with a number.
+pub(crate) fn value(index: u64, size: usize) -> &'static [u8] {
+    &RANDOM_BYTES[index as usize % (RANDOM_BYTES.len() / size) * size..][..size]
+}
+
 /// The source of one cluster's requests. All generators start from the same seed.
 pub(crate) struct Generator {
     value_size: usize,

@@ -1,10 +1,12 @@
 //! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable`, `counters`, `ranges`, `cost` and `growth`.
+//! `linearizable`, `counters`, `ranges`, `batches`, `tail`, `cost` and `growth`.
 //!
-//! They can measure any build, because they use the `quorate` library only to seed the stores of `growth`.
+//! They can measure any build, because they use the `quorate` library only to encode data.
 //! `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
+mod arrivals;
+mod batches;
 mod callgrind;
 mod case;
 mod chart;
@@ -34,6 +36,7 @@ mod release;
 mod report;
 mod scale;
 mod sick;
+mod tail;
 mod ycsb;
 
 use std::path::PathBuf;
@@ -96,6 +99,25 @@ enum Benchmark {
     Counters(Options),
     /// Compare reading the newest keys of a group with a quorum GET
     Ranges(Options),
+    /// Compare the keys of a batch with single requests, and measure an import
+    Batches {
+        /// Compare with this binary
+        #[arg(long, value_name = "FILE")]
+        baseline: Option<PathBuf>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Measure latency at a fixed arrival rate, alone and beside background work
+    Tail {
+        /// Run only beside this work
+        #[arg(long, value_delimiter = ',')]
+        part: Vec<tail::Part>,
+        /// The length of each part but the repair and the join. Default: 300
+        #[arg(long)]
+        seconds: Option<u64>,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Count the instructions and allocations of small requests, and measure their CPU time and latency
     Cost {
         /// Compare with this binary
@@ -125,6 +147,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Scale { options, .. }
         | Benchmark::Cost { options, .. }
         | Benchmark::Growth { options, .. }
+        | Benchmark::Batches { options, .. }
+        | Benchmark::Tail { options, .. }
         | Benchmark::Join(options)
         | Benchmark::Hints(options)
         | Benchmark::Linearizable(options)
@@ -134,7 +158,11 @@ async fn run(benchmark: Benchmark) -> Result<()> {
     check_disk_space(match &benchmark {
         Benchmark::Growth { part, .. } => growth::disk_gb(options, part),
         _ if options.quick => 2.0,
-        Benchmark::Counters(_) | Benchmark::Ranges(_) | Benchmark::Cost { .. } | Benchmark::Sick { .. } => 2.0,
+        Benchmark::Counters(_)
+        | Benchmark::Ranges(_)
+        | Benchmark::Cost { .. }
+        | Benchmark::Sick { .. }
+        | Benchmark::Batches { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
@@ -149,6 +177,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,
         Benchmark::Ranges(_) => ranges::run(options, &report).await?,
+        Benchmark::Batches { baseline, .. } => batches::run(options, baseline.as_deref(), &report).await?,
+        Benchmark::Tail { part, seconds, .. } => tail::run(options, part, *seconds, &mut report).await?,
         Benchmark::Cost { baseline, .. } => cost::run(options, baseline.as_deref(), &report).await?,
         Benchmark::Growth { baseline, part, .. } => {
             growth::run(options, baseline.as_deref(), part, &mut report).await?

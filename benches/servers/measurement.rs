@@ -43,9 +43,17 @@ impl Measurement {
     }
 
     pub(crate) fn p99_millis(&self) -> f64 {
+        self.quantile_millis(0.99)
+    }
+
+    pub(crate) fn p999_millis(&self) -> f64 {
+        self.quantile_millis(0.999)
+    }
+
+    pub(crate) fn quantile_millis(&self, share: f64) -> f64 {
         let mut sorted = self.latencies.clone();
         sorted.sort_unstable();
-        sorted.get(sorted.len() * 99 / 100).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
+        sorted.get((sorted.len() as f64 * share) as usize).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
     }
 }
 

@@ -135,3 +135,11 @@ pub(crate) fn number(value: f64) -> String {
     }
     text
 }
+
+/// Formats the figures of several rounds.
+pub(crate) fn median_and_range(rounds: impl IntoIterator<Item = f64>) -> String {
+    let mut sorted = Vec::from_iter(rounds);
+    sorted.sort_by(f64::total_cmp);
+    let [least, .., most] = sorted[..] else { return sorted.into_iter().map(ratio).collect() };
+    format!("{} ({} to {})", ratio(sorted[sorted.len() / 2]), ratio(least), ratio(most))
+}

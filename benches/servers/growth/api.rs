@@ -12,13 +12,13 @@ use crate::case::retry;
 use crate::client::{self, Client, Protocol};
 
 #[derive(Clone, Copy)]
-pub(super) struct Api {
-    pub(super) client_port: u16,
-    pub(super) admin_port: u16,
+pub(crate) struct Api {
+    pub(crate) client_port: u16,
+    pub(crate) admin_port: u16,
 }
 
 impl Api {
-    pub(super) async fn request(self, method: &str, path: &str, body: &str) -> Result<Bytes> {
+    pub(crate) async fn request(self, method: &str, path: &str, body: &str) -> Result<Bytes> {
         let port = if path.starts_with("/v1/") { self.client_port } else { self.admin_port };
         let mut client = Client::connect(Protocol::Quorate, port).await?;
         let mut response = Bytes::new();
@@ -27,22 +27,22 @@ impl Api {
         Ok(response)
     }
 
-    pub(super) async fn json(self, path: &str) -> Result<Value> {
+    pub(crate) async fn json(self, path: &str) -> Result<Value> {
         Ok(serde_json::from_slice(&self.request("GET", path, "").await?)?)
     }
 
-    pub(super) async fn metric(self, name: &str) -> Result<f64> {
+    pub(crate) async fn metric(self, name: &str) -> Result<f64> {
         Ok(client::metric(self.admin_port, name).await?)
     }
 
     /// Checks that a metric has reached `least`.
-    pub(super) async fn check_count(self, name: &str, least: u64) -> Result<()> {
+    pub(crate) async fn check_count(self, name: &str, least: u64) -> Result<()> {
         let count = self.metric(name).await?;
         if count < least as f64 { Err(format!("{name} is {count}, but should reach {least}").into()) } else { Ok(()) }
     }
 
     /// Returns whether the node serves and has counted `keys` records.
-    pub(super) async fn has_counted(self, keys: u64) -> Result<bool> {
+    pub(crate) async fn has_counted(self, keys: u64) -> Result<bool> {
         let metrics = self.request("GET", "/metrics", "").await?;
         let text = String::from_utf8_lossy(&metrics);
         let sample = |series: &str| text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok());
@@ -52,12 +52,12 @@ impl Api {
         Ok(sample("quorate_serving") == Some(1.0) && uncounted == 0.0 && counted >= keys as f64)
     }
 
-    pub(super) async fn control(self, worker: &str, verb: &str) -> Result<()> {
+    pub(crate) async fn control(self, worker: &str, verb: &str) -> Result<()> {
         self.request("POST", &format!("/admin/workers/{worker}/{verb}"), "").await.map(drop)
     }
 
     /// Returns the number of runs that a worker has ended. Fails if it has reported an error.
-    pub(super) async fn runs(self, name: &str) -> Result<u64> {
+    pub(crate) async fn runs(self, name: &str) -> Result<u64> {
         let view = self.json("/admin/workers").await?;
         let mut workers = view["workers"].as_array().into_iter().flatten();
         let worker = workers.find(|worker| worker["name"] == name).ok_or_else(|| format!("no worker {name}"))?;
@@ -68,7 +68,7 @@ impl Api {
     }
 
     /// Runs a worker once, even if it is paused.
-    pub(super) async fn run(self, worker: &str, limit: Duration) -> Result<()> {
+    pub(crate) async fn run(self, worker: &str, limit: Duration) -> Result<()> {
         let before = self.runs(worker).await?;
         self.control(worker, "run").await?;
         self.control(worker, "resume").await?;
@@ -76,12 +76,12 @@ impl Api {
     }
 }
 
-pub(super) async fn wait_for(work: &str, limit: Duration, is_done: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+pub(crate) async fn wait_for(work: &str, limit: Duration, is_done: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     if poll(limit, is_done).await? { Ok(()) } else { Err(format!("{work} did not end within {limit:?}").into()) }
 }
 
 /// Returns whether `is_done` held within `limit`. The intervals grow, because each poll adds to the measured CPU time.
-pub(super) async fn poll(limit: Duration, mut is_done: impl AsyncFnMut() -> Result<bool>) -> Result<bool> {
+pub(crate) async fn poll(limit: Duration, mut is_done: impl AsyncFnMut() -> Result<bool>) -> Result<bool> {
     let started = Instant::now();
     while started.elapsed() < limit {
         sleep((started.elapsed() / 4).clamp(Duration::from_millis(100), Duration::from_secs(1))).await;

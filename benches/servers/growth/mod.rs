@@ -1,7 +1,7 @@
 //! Measures how the cost of upkeep grows with a store, at two sizes ten times apart. Few partitions and little memory
 //! make a small store behave like a large one.
 
-mod api;
+pub(crate) mod api;
 mod costs;
 mod cpu;
 mod pauses;

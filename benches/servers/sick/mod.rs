@@ -1,6 +1,5 @@
 //! Measures what clients of the healthy nodes notice while one of three nodes has a slow disk or stutters.
 
-mod arrivals;
 mod results;
 
 use std::time::Duration;
@@ -9,6 +8,7 @@ use clap::ValueEnum;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
+use crate::arrivals::{Arrivals, Sample};
 use crate::case::VALUE;
 use crate::client::Protocol;
 use crate::cluster::Cluster;
@@ -16,8 +16,8 @@ use crate::faults::{self, Fault};
 use crate::options::{Options, selected};
 use crate::report::{self, Report};
 use crate::{Result, launch};
-use arrivals::Sample;
 
+const KEYS: u64 = 1_000;
 const FAULTS: [(Fault, &str); 2] = [(Fault::SlowFlushes, "Slow disk"), (Fault::Stutter, "Stutter")];
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -78,8 +78,8 @@ async fn measure(options: &Options, fault: Fault, target: Target, schedule: Sche
         System::Quorate => plan.quorate_ports.iter().map(|[client, ..]| *client).collect(),
         System::Etcd => plan.entry_ports.clone(),
     };
-    let protocol = plan.protocol;
-    let mut cluster = Cluster::start(plan, VALUE.len(), arrivals::KEYS).await?;
+    let arrivals = Arrivals { protocol: plan.protocol, keys: KEYS, value_size: VALUE.len(), first_new_key: KEYS };
+    let mut cluster = Cluster::start(plan, VALUE.len(), KEYS).await?;
     // etcd's entry port is that of its leader.
     let entry = cluster.entry_port().await?;
     let sick = ports.iter().position(|port| (*port == entry) == (target == Target::EtcdLeader));
@@ -94,7 +94,7 @@ async fn measure(options: &Options, fault: Fault, target: Target, schedule: Sche
         sleep_until(began + Duration::from_secs(schedule.fault_end.into())).await;
         Result::<()>::Ok(())
     };
-    let (samples, ()) = tokio::try_join!(arrivals::run(protocol, &ports, began, schedule.end), inject)?;
+    let (samples, ()) = tokio::try_join!(arrivals.run(&ports, began, |second| second < schedule.end), inject)?;
     cluster.nodes.check_running()?;
     Ok(samples)
 }

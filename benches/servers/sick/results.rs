@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::arrivals::{DEADLINE, REQUESTS_PER_SECOND};
 use super::{FAULTS, Run, Schedule, Target};
 use crate::Result;
+use crate::arrivals::{DEADLINE, REQUESTS_PER_SECOND};
 use crate::case::VALUE;
 use crate::chart::{self, Line};
 use crate::faults::{FLUSH_DELAY, STUTTER_RUN, STUTTER_STOP};
@@ -18,7 +18,7 @@ impl Run {
     /// Returns the totals of the requests that were due in these seconds.
     fn during(&self, seconds: Range<u32>) -> Measurement {
         let mut total = Measurement::default();
-        for sample in self.samples.iter().filter(|sample| seconds.contains(&sample.second)) {
+        for sample in self.samples.iter().filter(|sample| seconds.contains(&(sample.due.as_secs() as u32))) {
             total.latencies.push(sample.latency);
             total.errors += u64::from(sample.has_failed);
         }

@@ -105,10 +105,10 @@ impl Runner<'_> {
         }
     }
 
-    /// Uses up the subjects.
+    /// Leaves the subjects stopped. Their files stay, because deleting them could stall the disk during the next run.
     async fn run_kill(&mut self) {
         let Schedule { kill_after, kill_run_time, .. } = self.schedule;
-        for mut subject in self.subjects.drain(..) {
+        for subject in &mut self.subjects {
             let samples = subject.run_with_kill(KILL_RATE, kill_after, kill_run_time).await;
             if let Some(samples) = self.report.check(&format!("killing a node of {}", subject.system.name()), samples) {
                 self.results.add_kill(subject.system, &samples, self.schedule);

@@ -91,12 +91,16 @@ impl Results {
     fn summary(&self) -> String {
         let rows = self.outcomes_of(System::Quorate).filter_map(|(case, Outcome { total, .. })| {
             let (_, peer) = self.outcomes_of(System::Cassandra).find(|(other, _)| *other == case)?;
-            let own = [total.per_second(), total.p99_millis()].map(number);
-            let ratios = [Measurement::per_second, Measurement::p99_millis, Measurement::cpu_micros]
-                .map(|metric| ratio(metric(total) / metric(&peer.total)));
+            let own = [total.per_second(), total.p99_millis(), total.p999_millis()].map(number);
+            let ratios =
+                [Measurement::per_second, Measurement::p99_millis, Measurement::p999_millis, Measurement::cpu_micros]
+                    .map(|metric| ratio(metric(total) / metric(&peer.total)));
             Some(format!("{case} | {} | {}", own.join(" | "), ratios.join(" | ")))
         });
-        table("Quorate | Requests/s | p99 (ms) | Rate ÷ Cassandra | p99 ÷ Cassandra | CPU ÷ Cassandra", rows)
+        table(
+            "Quorate | Requests/s | p99 (ms) | p99.9 (ms) | Rate ÷ Cassandra | p99 ÷ Cassandra | p99.9 ÷ Cassandra | CPU ÷ Cassandra",
+            rows,
+        )
     }
 
     fn errors_and_memory(&self, system: System) -> Option<String> {

@@ -216,7 +216,9 @@ impl Subject {
             sleep(after).await;
             nodes.kill(2);
         };
-        self.generate(&format!("{} -rate {rate}", Workload::A.arguments(time)), kill).await
+        let samples = self.generate(&format!("{} -rate {rate}", Workload::A.arguments(time)), kill).await;
+        (0..2).for_each(|node| self.nodes.kill(node));
+        samples
     }
 
     async fn measure_usage(&mut self, arguments: &str) -> Result<Measurement> {
