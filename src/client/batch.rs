@@ -13,11 +13,12 @@ use super::failover::RATE_BACKOFF;
 use super::retry::is_rate_limited;
 use super::target::Route;
 use super::{Client, decode_json};
-use crate::kv::batch::{BatchItem, BatchResult, Operation, check_count};
+use crate::kv::batch::{BatchItem, BatchKv, BatchResult, Operation, check_count};
 use crate::kv::wire::ENVELOPE_TYPE;
 use crate::kv::wire::batch::{ResultDocument, Results};
 use crate::kv::wire::batch_item::ItemDocument;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
+use crate::platform::env::BoxFuture;
 use crate::protocol::types::ObjectId;
 
 /// Least time that an operation must have left to be sent again. With less, it could end with an unknown outcome.
@@ -36,12 +37,6 @@ struct Part {
     operations: Vec<(usize, bool)>,
     request: Request,
     safe: bool,
-}
-
-const fn object_of(item: &BatchItem) -> &ObjectId {
-    match item {
-        BatchItem::Read(id, _) | BatchItem::Write(WriteRequest { id, .. }) => id,
-    }
 }
 
 fn failure(is_read: bool, error: &Error) -> BatchResult {
@@ -99,7 +94,7 @@ impl Client {
         let budget = operations.iter().map(BatchItem::timeout).max().unwrap_or(ReadOptions::default().timeout);
         let mut by_owner = BTreeMap::<_, Vec<_>>::new();
         for (position, item) in operations.into_iter().enumerate() {
-            by_owner.entry(self.routed_address(object_of(&item))).or_default().push((position, item));
+            by_owner.entry(self.routed_address(item.id())).or_default().push((position, item));
         }
         // Encode all parts first, so that an invalid operation fails the batch before any is sent.
         let parts: Vec<_> = by_owner.into_values().map(|items| self.encode_part(items)).collect::<Result<_, _>>()?;
@@ -118,7 +113,7 @@ impl Client {
 
     /// Builds the request for some operations, of which there is at least one.
     fn encode_part(&self, items: Vec<(usize, BatchItem)>) -> Result<Part, Error> {
-        let first = object_of(&items[0].1).clone();
+        let first = items[0].1.id().clone();
         let (mut operations, mut ops) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
         let (mut explain, mut safe, mut trace) = (false, true, None);
         let mut oldest_retry = None;
@@ -177,5 +172,11 @@ impl Client {
             result => result,
         };
         Ok(results.into_iter().zip(&part.operations).map(decode).collect())
+    }
+}
+
+impl BatchKv for Client {
+    fn send_batch(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>> {
+        Box::pin(self.batch(operations))
     }
 }

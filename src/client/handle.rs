@@ -24,7 +24,7 @@ impl Client {
 
     /// Returns a handle to a bucket. Keep it: a new handle fetches the bucket's settings on first use.
     pub fn open_bucket(&self, name: &str) -> Result<BucketHandle, HandleError> {
-        BucketHandle::new(self.clone(), name)
+        Ok(BucketHandle::new(self.clone(), name)?.with_batches(self.clone()))
     }
 
     pub(super) async fn request_defaults(&self, bucket: Bucket, timeout: Duration) -> Result<BucketDefaults, Error> {

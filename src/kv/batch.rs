@@ -1,24 +1,29 @@
 //! Batches: several operations run concurrently in one call, each with its own result.
 //!
-//! **Batches are not atomic.** They only save round trips. Each operation succeeds or fails independently, and two
+//! **Batches are not atomic.** Each operation succeeds or fails independently, and two
 //! operations on one object are concurrent, as if sent by different clients. [`batch`] works on any [`Kv`]; a
 //! [`Session`](super::Session) runs operations on the same object in order. `Client::batch` sends a whole batch in one
 //! HTTP request.
 //!
-//! A batch has at most [`MAX_BATCH_OPS`] operations. Four run at a time, since each may return a 4 MiB object. Once 8
-//! MiB of values have been returned, further operations that return values are rejected before they start and must be
-//! sent separately.
+//! A batch has at most [`MAX_BATCH_OPS`] operations. Its writes start together, so those for one replica share messages
+//! and commits. Its reads start four at a time, since each may return a 4 MiB object, and then more while results are
+//! small. Once 8 MiB of values have been returned, further operations that return values are rejected and must be sent
+//! separately.
 
+mod window;
+
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 
+use self::window::Window;
 use super::{
-    Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
+    Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
 };
-use crate::platform::env::Clock;
+use crate::platform::env::{BoxFuture, Clock};
 use crate::platform::request::{RequestContext, Timeline};
 use crate::protocol::types::ObjectId;
 
@@ -32,7 +37,6 @@ pub use crate::kv::compat::batch_aliases::*;
 pub const MAX_BATCH_OPS: usize = 100;
 /// Maximum size of a batch request body, in bytes.
 pub const MAX_BATCH_BYTES: usize = 4 << 20;
-const MAX_CONCURRENT_OPS: usize = 4;
 /// Total size of returned values after which operations that would return more are rejected.
 const MAX_RETURNED_BYTES: usize = 8 << 20;
 
@@ -64,6 +68,12 @@ impl Operation {
             Self::Put(_, _, options) | Self::Delete(_, options) => options.timeout,
         }
     }
+}
+
+/// A [`Kv`] that sends a batch in fewer requests than it has operations.
+pub(crate) trait BatchKv: Send + Sync {
+    /// Like [`batch`]. The outcome of an error applies to every write.
+    fn send_batch(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>>;
 }
 
 /// An operation with the options that [`Operation`] cannot express.
@@ -105,6 +115,19 @@ impl BatchItem {
             Self::Write(request) => request.options.timeout,
         }
     }
+
+    pub(crate) const fn id(&self) -> &ObjectId {
+        match self {
+            Self::Read(id, _) | Self::Write(WriteRequest { id, .. }) => id,
+        }
+    }
+
+    const fn returns_value(&self) -> bool {
+        match self {
+            Self::Read(..) => true,
+            Self::Write(request) => request.options.return_body || request.patch.is_some(),
+        }
+    }
 }
 
 /// Result of one operation in a batch.
@@ -117,6 +140,12 @@ pub enum BatchResult {
 }
 
 impl BatchResult {
+    /// Returns whether the node has refused the operation because it runs too many.
+    fn is_overload(&self) -> bool {
+        let (Self::Read(Err(error)) | Self::Wrote(Err(error))) = self else { return false };
+        error.code == ErrorCode::Overloaded && error.outcome == Outcome::NotApplied && error.reason().is_none()
+    }
+
     /// Returns the total size of the values in this result.
     fn bytes(&self) -> usize {
         let siblings: &[SiblingView] = match self {
@@ -172,21 +201,37 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     check_count(operations.len())?;
     let began = clock.now();
     let mut done: Vec<Option<BatchResult>> = operations.iter().map(|_| None).collect();
-    let mut waiting = operations.into_iter().enumerate();
+    let mut waiting: VecDeque<usize> = (0..operations.len()).collect();
+    let mut window = Window::new();
     let mut in_flight = FuturesUnordered::new();
     let mut read = 0;
     loop {
-        while in_flight.len() < MAX_CONCURRENT_OPS
-            && let Some((at, operation)) = waiting.next()
+        while let Some(&at) = waiting.front()
+            && window.try_start(operations[at].returns_value())
         {
-            let (spent, full) = (clock.now().since(began), read >= MAX_RETURNED_BYTES);
-            let run = async move { (at, run_operation(kv, operation, spent, full).await) };
+            waiting.pop_front();
+            let operation = operations[at].clone();
+            let spent = clock.now().since(began);
+            let is_full = read >= MAX_RETURNED_BYTES;
+            let was_wide = window.is_wide();
+            let run = async move { (at, was_wide, run_operation(kv, operation, spent, is_full).await) };
             in_flight.push(match timelines.get(at).cloned() {
                 None => Either::Left(run),
                 timeline => Either::Right(RequestContext { timeline, ..RequestContext::current() }.scope(run)),
             });
         }
-        let Some((at, mut result)) = in_flight.next().await else { break };
+        let Some((at, was_wide, mut result)) = in_flight.next().await else { break };
+        window.finish(operations[at].returns_value().then(|| result.bytes()));
+        // A second attempt must not overtake a later operation on its object, which a session runs in order.
+        let is_last_on_object = || operations[at + 1..].iter().all(|later| later.id() != operations[at].id());
+        if was_wide && result.is_overload() && is_last_on_object() {
+            window.record_overload();
+            waiting.push_back(at);
+            continue;
+        }
+        if read >= MAX_RETURNED_BYTES && matches!(result, BatchResult::Read(Ok(_))) {
+            result = BatchResult::Read(Err(too_many_bytes()));
+        }
         read += result.bytes();
         limit(&mut result);
         done[at] = Some(result);
@@ -194,19 +239,20 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     Ok(done.into_iter().flatten().collect())
 }
 
+fn too_many_bytes() -> Error {
+    let detail = format!(
+        "this batch has already returned {} MiB of values; send this operation separately",
+        MAX_RETURNED_BYTES >> 20
+    );
+    Error::refused(ErrorCode::Overloaded, detail)
+}
+
 async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration, full: bool) -> BatchResult {
     let left = item.timeout().saturating_sub(spent);
     let late = |code| Error::refused(code, "the batch timed out before this operation started; it was not applied");
-    let more = || {
-        let detail = format!(
-            "this batch has already returned {} MiB of values; send this operation separately",
-            MAX_RETURNED_BYTES >> 20
-        );
-        Error::refused(ErrorCode::Overloaded, detail)
-    };
     match item {
-        BatchItem::Read(..) if full => BatchResult::Read(Err(more())),
-        BatchItem::Write(request) if full && request.options.return_body => BatchResult::Wrote(Err(more())),
+        BatchItem::Read(..) if full => BatchResult::Read(Err(too_many_bytes())),
+        BatchItem::Write(request) if full && request.options.return_body => BatchResult::Wrote(Err(too_many_bytes())),
         BatchItem::Read(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
         BatchItem::Write(_) if left.is_zero() => BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout))),
         BatchItem::Read(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
@@ -279,27 +325,40 @@ mod tests {
         assert_eq!(read.siblings.len(), 1, "the second put supersedes the first");
     }
 
-    /// Store that yields during each read and records the peak number of concurrent reads.
+    /// Store that yields during each read and put, and records the peak number of concurrent ones.
     #[derive(Default)]
     struct Slow {
         waiting: AtomicUsize,
         peak: AtomicUsize,
+        capacity: Option<usize>,
         kv: MockKv,
+    }
+
+    impl Slow {
+        async fn admit(&self) -> Result<(), Error> {
+            if Some(self.waiting.load(Ordering::Relaxed)) == self.capacity {
+                return Err(Error::refused(ErrorCode::Overloaded, "busy"));
+            }
+            self.peak.fetch_max(self.waiting.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+            tokio::task::yield_now().await;
+            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            Ok(())
+        }
     }
 
     impl Kv for Slow {
         fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
             Box::pin(async move {
-                let now = self.waiting.fetch_add(1, Ordering::Relaxed) + 1;
-                self.peak.fetch_max(now, Ordering::Relaxed);
-                tokio::task::yield_now().await;
-                self.waiting.fetch_sub(1, Ordering::Relaxed);
+                self.admit().await?;
                 self.kv.get(id, options).await
             })
         }
 
         fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-            self.kv.put(id, value, options)
+            Box::pin(async move {
+                self.admit().await?;
+                self.kv.put(id, value, options).await
+            })
         }
 
         fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
@@ -312,10 +371,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn concurrency_is_limited() {
+    async fn writes_start_together_and_reads_widen_only_while_small() {
         let kv = Slow::default();
+        run(&kv, (0..MAX_BATCH_OPS).map(|at| put(&at.to_string(), "v")).collect()).await;
+        assert_eq!(kv.peak.swap(0, Ordering::Relaxed), MAX_BATCH_OPS);
         run(&kv, (0..MAX_BATCH_OPS).map(|at| get(&at.to_string())).collect()).await;
-        assert_eq!(kv.peak.load(Ordering::Relaxed), MAX_CONCURRENT_OPS);
+        assert!(kv.peak.swap(0, Ordering::Relaxed) > MAX_BATCH_OPS / 2);
+        run(&kv, vec![put("large", &"v".repeat(20_000))]).await;
+        run(&kv, vec![get("large"); MAX_BATCH_OPS]).await;
+        assert_eq!(kv.peak.load(Ordering::Relaxed), window::NARROW);
+    }
+
+    #[tokio::test]
+    async fn operations_that_the_batch_itself_crowds_out_run_again() {
+        for (capacity, stored) in [(10, MAX_BATCH_OPS), (0, 0)] {
+            let kv = Slow { capacity: Some(capacity), ..Slow::default() };
+            let done = run(&kv, (0..MAX_BATCH_OPS).map(|at| put(&at.to_string(), "v")).collect()).await;
+            assert_eq!(done.iter().filter(|result| result.is_overload()).count(), MAX_BATCH_OPS - stored);
+            assert_eq!(kv.kv.len(), stored);
+        }
     }
 
     #[tokio::test]
@@ -329,7 +403,7 @@ mod tests {
         let refused =
             |done: &&BatchResult| matches!(done, BatchResult::Read(Err(error)) if error.code == ErrorCode::Overloaded);
         let (full, read) = (done.iter().filter(refused).count(), MAX_RETURNED_BYTES >> 20);
-        assert!((60 - read - MAX_CONCURRENT_OPS..=60 - read).contains(&full), "{full} were refused");
+        assert!((60 - read - window::NARROW..=60 - read).contains(&full), "{full} were refused");
         assert!(matches!(done[60], BatchResult::Wrote(Ok(_))));
     }
 

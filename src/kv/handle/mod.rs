@@ -5,6 +5,7 @@ mod codec;
 mod error;
 mod load;
 mod lock;
+mod many;
 mod mergeable;
 mod options;
 mod range;
@@ -33,6 +34,7 @@ use shared_loads::SharedLoads;
 use suspension::Suspension;
 pub use transaction::Transaction;
 
+use super::batch::BatchKv;
 use super::cache::{CacheProblem, CacheProblemKind};
 use super::near_cache::{NearCache, is_single_replica};
 use super::{
@@ -70,6 +72,8 @@ pub struct BucketHandle<C = Bytes> {
     near: Option<NearCache>,
     /// Whether `kv` is a session, which must see every read.
     in_session: bool,
+    /// The remote client that `kv` is, which sends many keys in one request.
+    batches: Option<Arc<dyn BatchKv>>,
     codec: PhantomData<fn() -> C>,
 }
 
@@ -95,6 +99,7 @@ impl BucketHandle {
             overrides: Overrides::default(),
             near: None,
             in_session: false,
+            batches: None,
             codec: PhantomData,
         })
     }
@@ -259,7 +264,7 @@ impl<C> BucketHandle<C> {
     /// time. Its clones share the session.
     #[must_use]
     pub fn session(&self) -> Self {
-        Self { kv: Arc::new(Session::new(Arc::clone(&self.kv))), in_session: true, ..self.clone() }
+        Self { kv: Arc::new(Session::new(Arc::clone(&self.kv))), in_session: true, batches: None, ..self.clone() }
     }
 
     fn with<D>(&self, overrides: Overrides) -> BucketHandle<D> {
@@ -272,6 +277,7 @@ impl<C> BucketHandle<C> {
             overrides,
             near: self.near.clone(),
             in_session: self.in_session,
+            batches: self.batches.clone(),
             codec: PhantomData,
         }
     }
