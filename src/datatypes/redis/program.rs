@@ -42,6 +42,8 @@ pub(crate) struct Program {
 
 /// Size of a value from which decoding it takes about as long as moving the work to another thread.
 const HEAVY_BYTES: usize = 32 << 10;
+/// Size from which an output is allocated whole, since growing would copy it. An earlier run has measured its room.
+const LARGE_OUTPUT_BYTES: usize = 256 << 10;
 /// The first byte of the output of a program that lacks room. No reply starts with it.
 const NO_ROOM: &str = "?";
 
@@ -213,6 +215,8 @@ impl Program {
             if self.room.is_some_and(|room| (dropped + output.len()) as u64 > room) {
                 dropped += output.len();
                 output.clear();
+            } else if let Some(room) = self.room.filter(|_| output.len() > LARGE_OUTPUT_BYTES) {
+                output.reserve_exact((room as usize).min(slot.max_output()).saturating_sub(output.len()));
             }
         }
         if dropped > 0 {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
 
 use crate::datatypes::redis::{Protocol, Reply};
-use crate::server::listener::response_budget::{ResponseBudget, SMALL_RESPONSE_BYTES};
+use crate::server::listener::response_budget::{Reservation, ResponseBudget, SMALL_RESPONSE_BYTES};
 
 /// Unread bytes at which a connection stops running commands. Many clients send a whole pipeline before they read.
 pub(super) const MAX_UNREAD_BYTES: usize = 64 << 20;
@@ -18,7 +18,8 @@ pub(super) const MAX_UNREAD_BYTES: usize = 64 << 20;
 pub(super) struct Output<'a> {
     budget: &'a Arc<ResponseBudget>,
     /// Full buffers, which count against the budget until they are sent.
-    chunks: VecDeque<Bytes>,
+    /// The last slice of a shared buffer has the reservation for all of it.
+    chunks: VecDeque<(Bytes, Option<Reservation<'a>>)>,
     chunk_bytes: usize,
     /// The newest replies. Its allocation is reused.
     buffer: Vec<u8>,
@@ -34,16 +35,41 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn push(&mut self, reply: &Reply, protocol: Protocol) {
-        reply.encode(protocol, &mut self.buffer);
+        match reply {
+            Reply::Array(items) if items.iter().any(|item| large_encoded(item).is_some()) => {
+                self.push_slices(items, protocol)
+            }
+            _ => reply.encode(protocol, &mut self.buffer),
+        }
         self.needs_flush = true;
         if self.buffer.len() > SMALL_RESPONSE_BYTES {
             self.end_chunk();
         }
     }
 
+    /// Queues the replies of a transaction without copying the large ones.
+    fn push_slices(&mut self, items: &[Reply], protocol: Protocol) {
+        self.buffer.extend(format!("*{}\r\n", items.len()).as_bytes());
+        for item in items {
+            let Some(slice) = large_encoded(item) else {
+                item.encode(protocol, &mut self.buffer);
+                continue;
+            };
+            if !self.buffer.is_empty() {
+                self.end_chunk();
+            }
+            self.chunk_bytes += slice.len();
+            self.chunks.push_back((slice.clone(), None));
+        }
+        if let Some((_, reservation)) = self.chunks.back_mut() {
+            reservation.insert(self.budget.reservation()).force(items.iter().map(Reply::approximate_len).sum());
+        }
+        self.is_over_budget |= self.budget.check_not_full().is_err();
+    }
+
     fn end_chunk(&mut self) {
         self.chunk_bytes += self.buffer.len();
-        self.chunks.push_back(self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()));
+        self.chunks.push_back((self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()), None));
         self.is_over_budget |= self.budget.check_not_full().is_err();
     }
 
@@ -64,7 +90,7 @@ impl<'a> Output<'a> {
         self.buffer.extend(format!("${}\r\n", shared.len()).as_bytes());
         self.end_chunk();
         self.chunk_bytes += shared.len();
-        self.chunks.push_back(shared);
+        self.chunks.push_back((shared, None));
         self.buffer.extend(b"\r\n");
         self.needs_flush = true;
     }
@@ -89,11 +115,11 @@ impl<'a> Output<'a> {
             Ok(0) => Poll::Ready(Err(ErrorKind::WriteZero.into())),
             result => Poll::Ready(result),
         };
-        while let Some(chunk) = self.chunks.front_mut() {
+        while let Some((chunk, _)) = self.chunks.front_mut() {
             let written = ready!(write(chunk))?;
             chunk.advance(written);
             self.chunk_bytes -= written;
-            self.chunks.pop_front_if(|chunk| chunk.is_empty());
+            self.chunks.pop_front_if(|(chunk, _)| chunk.is_empty());
         }
         self.is_over_budget = false;
         while !self.buffer.is_empty() {
@@ -105,5 +131,12 @@ impl<'a> Output<'a> {
             self.needs_flush = false;
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+fn large_encoded(reply: &Reply) -> Option<&Bytes> {
+    match reply {
+        Reply::Encoded(bytes) if bytes.len() > SMALL_RESPONSE_BYTES => Some(bytes),
+        _ => None,
     }
 }
