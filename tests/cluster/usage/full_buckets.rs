@@ -14,7 +14,7 @@ use crate::support::cpu;
 impl Cluster {
     /// Waits until the first node measures this share of a bucket's `max_bytes`.
     async fn until_used(&self, bucket: &str, share: impl std::ops::RangeBounds<f64> + std::fmt::Debug) {
-        let url = format!("http://{}/metrics", self.servers[0].admin_address());
+        let url = format!("{}/metrics", self.servers[0].admin_address());
         let series = format!("quorate_bucket_quota_used_ratio{{bucket=\"{bucket}\"}} ");
         until(&format!("{bucket} uses {share:?} of its limit"), async || {
             let text = self.http.get(&url).send().await.unwrap().text().await.unwrap();
@@ -32,7 +32,7 @@ async fn records_of_transactions_take_no_room() {
     let mut cluster = Cluster::new();
     cluster.start().await;
     cluster.create("", "bank", json!({"mode": "linearizable", "max_bytes": 1000})).await;
-    let client = cluster.servers[0].client();
+    let client = cluster.client();
     let mut transfer = TransactionRequest::new(Bucket::new("bank").unwrap());
     transfer.timeout = Duration::from_secs(20);
     let transfer = transfer.increment(Key::new("a").unwrap(), -1).increment(Key::new("b").unwrap(), 1);
@@ -61,8 +61,10 @@ async fn expired_values_free_every_kind_of_bucket_also_after_a_restart() {
     let fill = async |cluster: &Cluster, ttl: &str| {
         join_all(writes.iter().map(async |(mode, method, body)| {
             cluster.until_used(mode, ..=0.0).await;
-            let request = format!("{method} /v1/kv/{mode}/key?ttl={ttl}");
+            let mut key = 0;
             until("the bucket is full", async || {
+                key += 1;
+                let request = format!("{method} /v1/kv/{mode}/key{key}?ttl={ttl}");
                 let response = cluster.call(0, "", &request, body.to_string()).await;
                 assert!(matches!(response.status, ..300 | 503 | 507), "{mode}: {}", response.body);
                 response.status == 507
@@ -118,7 +120,7 @@ async fn locks_are_renewed_and_values_are_replaced_by_no_larger_ones() {
     let mut cluster = Cluster::new();
     cluster.start().await;
     cluster.create("", "locks", json!({"mode": "linearizable", "max_bytes": 10})).await;
-    let client = cluster.servers[0].client();
+    let client = cluster.client();
     let locks = BucketHandle::new(client.clone(), "locks").unwrap();
     let guard = locks.lock("a", Duration::from_secs(10)).await.unwrap();
     cluster.until_used("locks", 1.0..).await;

@@ -13,6 +13,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::State;
 use http::{HeaderMap, Method};
+use quorate::client::{Client, ClientConfig};
+use quorate::env::Env;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -101,6 +103,12 @@ impl Cluster {
             let repeat = async || self.send(node, &headers, &request, settings.to_string()).await.status == 200;
             until("the other nodes have the settings", repeat).await;
         }
+    }
+
+    /// Returns a client of the first node, with the default retries and idempotency keys.
+    fn client(&self) -> Client {
+        let config = ClientConfig::new([format!("http://{}", self.servers[0].client_address())]);
+        Client::new(config, Env::real()).unwrap().without_routing()
     }
 
     async fn connect(&self, node: usize, token: &str) -> Connection {

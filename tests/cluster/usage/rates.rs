@@ -65,7 +65,7 @@ async fn workers_and_locks_outlast_the_excess_of_other_clients() {
     cluster.set("node.redis.databases", "0=jobs");
     cluster.start().await;
     cluster.create("", "jobs", json!({"mode": "linearizable", "max_rate": 20})).await;
-    let locks = BucketHandle::new(cluster.servers[0].client(), "jobs").unwrap();
+    let locks = BucketHandle::new(cluster.client(), "jobs").unwrap();
     let guard = locks.lock("leader", Duration::from_secs(10)).await.unwrap();
     let get = async || cluster.call(0, "", "GET /v1/kv/jobs/k", "").await.status;
     let flood = async {
@@ -108,7 +108,7 @@ async fn batches_and_bulk_commands_finish() {
         let id = ObjectId::new(Bucket::new("from").unwrap(), Key::new(format!("k{key:02}")).unwrap());
         Operation::Put(id, "v".into(), WriteOptions { timeout: Duration::from_secs(30), ..WriteOptions::default() })
     };
-    let results = cluster.servers[0].client().batch((0..70).map(put).collect()).await.unwrap();
+    let results = cluster.client().batch((0..70).map(put).collect()).await.unwrap();
     assert_eq!(results.iter().find(|result| !matches!(result, BatchResult::Wrote(Ok(_)))), None);
     let run = |line: &str| {
         let mut command = quorate(line.split(' '));
