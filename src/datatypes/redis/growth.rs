@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::commands::{Access, Command, Scope};
+use super::commands::{Access, Command, Scope, lookup};
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
+use super::slot::Slot;
 
 /// The writes that remove or move data, or let a consumer do so. They are sorted.
 #[rustfmt::skip]
@@ -15,6 +16,10 @@ const REMOVALS: &[&str] = &[
     "xreadgroup", "xsetid", "xtrim", "zmpop", "zpopmax", "zpopmin", "zrem", "zremrangebylex", "zremrangebyrank",
     "zremrangebyscore",
 ];
+
+/// Those of the `REMOVALS` whose reply does not show that anything was removed.
+const UNPROVEN: &[&str] =
+    &["expire", "expireat", "getex", "ltrim", "persist", "pexpire", "pexpireat", "xgroup", "xsetid"];
 
 /// A bucket's size, compared with its `max_bytes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -46,6 +51,11 @@ impl Command {
             name => REMOVALS.binary_search(&name).is_err(),
         }
     }
+
+    /// Returns whether the command records a stream's consumer and its entries, which an overfull bucket refuses.
+    pub(crate) fn adds_consumer(&self) -> bool {
+        matches!(self.name, "xautoclaim" | "xclaim" | "xreadgroup")
+    }
 }
 
 /// The check of one script's commands. A script is never stopped halfway with a part of its writes applied.
@@ -60,15 +70,38 @@ impl GrowthCheck {
     }
 
     /// Runs a command, unless the bucket has no room for it.
-    pub(super) fn run(&mut self, command: &Command, args: &[Bytes], execute: impl FnOnce() -> Outcome) -> Outcome {
-        if self.fullness == Fullness::HasRoom || command.access != Access::Write {
-            return execute();
+    pub(super) fn run(&mut self, command: &Command, args: &[Bytes], slot: &mut Slot<'_>) -> Outcome {
+        if self.fullness == Fullness::HasRoom
+            || command.access != Access::Write
+            || replaces_no_shorter_string(command, args, slot)?
+        {
+            return command.execute(slot, args);
         }
         match command.adds_data(args) {
             true if !self.has_removed => Err(CommandError::BucketFull),
             true if self.fullness == Fullness::Overfull => Err(CommandError::BucketOverfull),
-            _ => execute().inspect(|reply| self.has_removed |= !found_nothing(reply)),
+            false if self.fullness == Fullness::Overfull && command.adds_consumer() => {
+                Err(CommandError::BucketOverfull)
+            }
+            _ => command
+                .execute(slot, args)
+                .inspect(|reply| self.has_removed |= !found_nothing(reply) && !UNPROVEN.contains(&command.name)),
         }
+    }
+}
+
+/// Returns whether a command sets a string that is at least as long already, as the renewal of a lock does.
+fn replaces_no_shorter_string(command: &Command, args: &[Bytes], slot: &mut Slot<'_>) -> Result<bool, CommandError> {
+    let value = match command.name {
+        "set" | "getset" => &args[2],
+        "setex" | "psetex" => &args[3],
+        _ => return Ok(false),
+    };
+    let query = [Bytes::from_static(b"strlen"), args[1].clone()];
+    match lookup(&query)?.execute(slot, &query) {
+        Ok(Reply::Integer(length)) => Ok(length > 0 && length as usize >= value.len()),
+        Ok(_) | Err(CommandError::WrongType) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

@@ -70,7 +70,10 @@ pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
 /// Returns whether every reply is the same error, which says that nothing was changed. A script can return such a text, so
 /// [`Program::run_across`] makes it true.
 pub(crate) fn is_cancelled(output: &[u8]) -> bool {
-    let first = output.strip_prefix(b"-ERR ").and_then(|_| output.split_inclusive(|byte| *byte == b'\n').next());
+    let first = output
+        .strip_prefix(b"-ERR ")
+        .or_else(|| output.strip_prefix(b"-OOM the bucket has twice"))
+        .and_then(|_| output.split_inclusive(|byte| *byte == b'\n').next());
     first.is_some_and(|first| may_be_cancelled(first) && output.chunks(first.len()).all(|reply| reply == first))
 }
 

@@ -97,15 +97,38 @@ impl Rate<'_> {
     }
 }
 
+/// A kind of waiting request. The kinds take turns, so that a long queue of one does not hold up the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Queue {
+    /// Writes that require a version, such as the renewal of a lock.
+    Conditional,
+    Commands,
+    /// The rest of a pipeline. A client that times out in the middle may send all of it again.
+    Pipelines,
+}
+
 struct RateState {
     shared: SharedRate,
-    /// A fair lock. Each waiting request has a reference, and the first has the lock.
-    queue: Arc<tokio::sync::Mutex<()>>,
+    /// A fair lock for each [`Queue`]. Each waiting request has a reference, and the first has the lock.
+    queues: [Arc<tokio::sync::Mutex<()>>; 3],
+    /// The queues, from the one that was served longest ago.
+    turns: [Queue; 3],
 }
 
 impl RateState {
+    fn is_waiting(&self, queue: Queue) -> bool {
+        Arc::strong_count(&self.queues[queue as usize]) > 1
+    }
+
     fn has_waiters(&self) -> bool {
-        Arc::strong_count(&self.queue) > 1
+        self.turns.iter().any(|queue| self.is_waiting(*queue))
+    }
+
+    /// Takes a token for the first request of a queue. Without the turn, it must leave one for each queue before it.
+    fn take_for(&mut self, queue: Queue, now: Mono) -> Result<(), Duration> {
+        let turn = self.turns.iter().position(|other| *other == queue).unwrap_or_default();
+        let ahead = self.turns[..turn].iter().filter(|other| self.is_waiting(**other)).count();
+        self.shared.take_after_wait(now, ahead).inspect(|()| self.turns[turn..].rotate_left(1))
     }
 
     fn take(&mut self, now: Mono) -> Result<(), Duration> {
@@ -123,8 +146,12 @@ impl Limiter {
         if let Some(state) = states.get_mut(rate.name).filter(|state| state.shared.has_limit(rate.limit)) {
             return apply(state);
         }
-        let queue = states.remove(rate.name).map(|state| state.queue).unwrap_or_default();
-        let state = RateState { shared: SharedRate::new(rate.limit, now), queue };
+        let queues = states.remove(rate.name).map(|state| state.queues).unwrap_or_default();
+        let state = RateState {
+            shared: SharedRate::new(rate.limit, now),
+            queues,
+            turns: [Queue::Conditional, Queue::Pipelines, Queue::Commands],
+        };
         apply(states.entry(rate.name.to_owned()).or_insert(state))
     }
 
@@ -134,15 +161,16 @@ impl Limiter {
         wait.map_or(Ok(()), |wait| Err(rate.error(wait)))
     }
 
-    /// Admits a request after those that already wait.
-    pub(super) async fn take_in_order(&self, rate: Rate<'_>, clock: &dyn Clock) -> Admitted {
+    /// Admits a request after those that already wait in its queue.
+    pub(super) async fn take_in_order(&self, rate: Rate<'_>, kind: Queue, clock: &dyn Clock) -> Admitted {
         let now = clock.now();
-        let queue = self.with_state(rate, now, |state| state.take(now).is_err().then(|| Arc::clone(&state.queue)));
+        let queue = self
+            .with_state(rate, now, |state| state.take(now).is_err().then(|| Arc::clone(&state.queues[kind as usize])));
         let Some(queue) = queue else { return Admitted::AtOnce };
         let _first = queue.lock().await;
         // A later request may have brought a new limit, which this one must not replace.
         let states = &self.0[rate.limited as usize];
-        let time_to_wait = || states.lock().get_mut(rate.name)?.shared.take_after_wait(clock.now()).err();
+        let time_to_wait = || states.lock().get_mut(rate.name)?.take_for(kind, clock.now()).err();
         while let Some(wait) = time_to_wait() {
             clock.sleep(wait.clamp(Duration::from_millis(1), MIN_RETRY_DELAY)).await;
         }

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 
 use super::counters::{Counted, Counters, Verdict};
 use super::hot::{HotRow, HotSpots, Sample, slot_of, window_start};
-use super::limits::{Admitted, BucketLimits, Limited, Limiter, Quota};
+use super::limits::{Admitted, BucketLimits, Limited, Limiter, Queue, Quota};
 use super::{Effect, Request, Target};
 use crate::kv::Error;
 use crate::platform::env::Env;
@@ -113,6 +113,7 @@ impl Meter {
         &self,
         client: &Client,
         request: &Request,
+        queue: Queue,
         timeout: impl Future<Output = ()>,
     ) -> Result<Admitted, Error> {
         let limits = self.table.load().buckets.get(&request.bucket).map(|entry| entry.limits.clone());
@@ -124,7 +125,7 @@ impl Meter {
             let Some(rate) = check.transpose().inspect_err(count_refusal)? else { continue };
             let taken = tokio::select! {
                 biased;
-                taken = self.limiter.take_in_order(rate, &*self.env.clock) => Ok(taken),
+                taken = self.limiter.take_in_order(rate, queue, &*self.env.clock) => Ok(taken),
                 () = &mut timeout => Err(rate.error(Duration::ZERO)),
             };
             admitted = admitted.max(taken.inspect_err(count_refusal)?);

@@ -20,7 +20,7 @@ pub(crate) use hot::{Dimension, HotRow, WINDOW};
 pub(crate) use limits::Admitted;
 #[cfg(feature = "http")]
 pub(crate) use limits::MIN_RETRY_DELAY;
-pub(crate) use limits::{BucketLimits, Limited, Quota};
+pub(crate) use limits::{BucketLimits, Limited, Queue, Quota};
 pub(crate) use meter::Meter;
 #[cfg(all(test, feature = "cli"))]
 pub(crate) use metered::SLOW_LOG;

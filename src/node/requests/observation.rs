@@ -7,7 +7,7 @@ use futures_util::future::maybe_done;
 use super::describe::Response;
 use crate::dynamo::peers::trace::{RequestSpan, is_on};
 use crate::kv::Error;
-use crate::kv::usage::{Ended, Metered, Request};
+use crate::kv::usage::{Ended, Metered, Queue, Request};
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::OutcomeLabel;
@@ -44,7 +44,13 @@ pub(crate) fn observe<'a, T: Response>(
         let mut context = RequestContext::current();
         let meter = &node.usage.meter;
         if !request.max_delay.is_zero() && context.metering == Metering::New && meter.may_refuse(&context.client) {
-            Box::pin(meter.admit_or_wait(&context.client, &request, node.env.clock.sleep(request.max_delay))).await?;
+            Box::pin(meter.admit_or_wait(
+                &context.client,
+                &request,
+                Queue::Conditional,
+                node.env.clock.sleep(request.max_delay),
+            ))
+            .await?;
             context.metering = Metering::Admitted;
         }
         let trace = observation.begin(context, request, metric)?;

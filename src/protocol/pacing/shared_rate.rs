@@ -39,19 +39,24 @@ impl SharedRate {
 
     /// Admits a request, or returns the time until one could be admitted.
     pub(crate) fn take(&mut self, now: Mono) -> Result<(), Duration> {
+        self.take_one_of(now, 1.0)
+    }
+
+    fn take_one_of(&mut self, now: Mono, needed: f64) -> Result<(), Duration> {
         self.refill(now);
         self.intervals.back_mut().into_iter().for_each(|(_, requests)| *requests += 1);
-        if self.tokens < 1.0 {
-            let seconds = (1.0 - self.tokens) / self.share;
+        if self.tokens < needed {
+            let seconds = (needed - self.tokens) / self.share;
             return Err(Duration::from_secs_f64(seconds.min(DEMAND_WINDOW.as_secs_f64())));
         }
         self.tokens -= 1.0;
         Ok(())
     }
 
-    /// Like [`Self::take`], for the first of the requests that wait.
-    pub(crate) fn take_after_wait(&mut self, now: Mono) -> Result<(), Duration> {
-        self.take(now).inspect(|()| self.passes = (self.passes + 1.0).min((self.share / 2.0).max(1.0)))
+    /// Like [`Self::take`], for a request that has waited, and must leave a token for each of those `ahead`.
+    pub(crate) fn take_after_wait(&mut self, now: Mono, ahead: usize) -> Result<(), Duration> {
+        self.take_one_of(now, 1.0 + ahead as f64)
+            .inspect(|()| self.passes = (self.passes + 1.0).min((self.share / 2.0).max(1.0)))
     }
 
     /// Admits a request that cannot wait, if it has a pass. It borrows its token, since waiting requests leave none.

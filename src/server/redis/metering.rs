@@ -11,8 +11,8 @@ use super::failure::Failure;
 use super::outage;
 use super::server::Server;
 use super::session::{Call, Session};
-use crate::datatypes::redis::{Access, Reply, Scope, Wait};
-use crate::kv::usage::{Admitted, Effect, Ended, Metered, Request, Target};
+use crate::datatypes::redis::{Access, Fullness, Reply, Scope, Wait};
+use crate::kv::usage::{Admitted, Effect, Ended, Metered, Queue, Request, Target};
 use crate::kv::{Error, ErrorReason};
 use crate::platform::metrics::OutcomeLabel;
 use crate::platform::request::{Client, Timeline};
@@ -33,6 +33,7 @@ impl<'a> Session<'a> {
             access => {
                 let effect = match access {
                     Access::Write if call.command.adds_data(&call.args) => Effect::Write,
+                    Access::Write if call.command.adds_consumer() && self.is_overfull() => Effect::Write,
                     Access::Write if call.command.scope == Scope::Script => Effect::Replace,
                     Access::Write | Access::Manage => Effect::Remove,
                     Access::Read | Access::None => Effect::Read,
@@ -43,8 +44,12 @@ impl<'a> Session<'a> {
         Some(Request { sent: call.size() - call.args[0].len(), ..request })
     }
 
+    fn is_overfull(&self) -> bool {
+        self.server.meter.reached_quota(self.bucket()).is_some_and(|quota| quota.fullness == Fullness::Overfull)
+    }
+
     /// Checks the bucket's size, and waits for its rate and the token's. A transaction is checked once, at `EXEC`.
-    pub(super) async fn check_limits(&mut self, call: &Call) -> Result<(), Failure> {
+    pub(super) async fn check_limits(&mut self, call: &Call, queue: Queue) -> Result<(), Failure> {
         let (meter, client) = (&self.server.meter, Client::current());
         if !meter.may_refuse(&client) || self.transaction.queues(call) {
             return Ok(());
@@ -56,10 +61,15 @@ impl<'a> Session<'a> {
         let is_blocking = Wait::of(call.command, &call.args).is_some();
         let grace = if is_blocking { Duration::ZERO } else { LEAVE_GRACE };
         let timeout = outage::until_abandoned(self.server, self.client, grace);
-        let admitted = Box::pin(meter.admit_or_wait(&client, &request, timeout)).await.map_err(Failure::of_limit)?;
+        let admitted =
+            Box::pin(meter.admit_or_wait(&client, &request, queue, timeout)).await.map_err(Failure::of_limit)?;
         self.was_delayed = admitted == Admitted::AfterWait;
         if self.was_delayed && self.client.presence.has_left() {
             return Err(Failure::TryAgain("the client left while its command waited for a max_rate".into()));
+        }
+        if self.was_delayed {
+            // The token may have expired or been revoked meanwhile.
+            self.authorize(call)?;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use super::tracking::Tracking;
 use super::transaction::Transaction;
 use crate::datatypes::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, Wait, lookup};
 use crate::kv::keyspace::KeyspaceKind;
+use crate::kv::usage::Queue;
 use crate::platform::request;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Bucket, Key};
@@ -156,7 +157,8 @@ impl<'a> Session<'a> {
     pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output<'_>) {
         let [is_watch, is_exec] =
             ["watch", "exec"].map(|name| args.first().is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes())));
-        let admitted = self.admit(args).await.inspect(|call| self.last_command = call.command.name);
+        let queue = if self.has_served || !pipeline.is_empty() { Queue::Pipelines } else { Queue::Commands };
+        let admitted = self.admit(args, queue).await.inspect(|call| self.last_command = call.command.name);
         let result = match admitted {
             Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
             Ok(call) => {
@@ -255,7 +257,7 @@ impl<'a> Session<'a> {
     }
 
     /// Checks a command's form, rights, keys and limits. Outside a transaction, it also replaces a script's hash by its source.
-    async fn admit(&mut self, args: Vec<Bytes>) -> Result<Call, Failure> {
+    async fn admit(&mut self, args: Vec<Bytes>, queue: Queue) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
         let name = call.command.name;
@@ -268,7 +270,7 @@ impl<'a> Session<'a> {
             keys => keys.into_iter().flatten(),
         };
         keys.cloned().try_for_each(|key| Key::new(key).map(drop))?;
-        self.check_limits(&call).await?;
+        self.check_limits(&call, queue).await?;
         let resolves = call.command.scope == Scope::Script && !self.transaction.is_open();
         if resolves { Box::pin(self.server.scripts.resolve(call)).await } else { Ok(call) }
     }

@@ -89,7 +89,14 @@ async fn queues_drain_and_scripts_add_only_after_they_remove() {
     cluster.start().await;
     cluster.create("", "jobs", json!({"mode": "linearizable", "max_bytes": 10_000})).await;
     let mut redis = cluster.connect(0, "").await;
-    redis.expect(&[("RPUSH q a b c d e", "5"), ("SADD s a", "1"), ("XGROUP CREATE x g $ MKSTREAM", "OK")]).await;
+    redis
+        .expect(&[
+            ("RPUSH q a b c d e", "5"),
+            ("SADD s a", "1"),
+            ("SET lock me", "OK"),
+            ("XGROUP CREATE x g $ MKSTREAM", "OK"),
+        ])
+        .await;
     assert_eq!(redis.set_long("large", 12_000).await, "OK");
     cluster.until_used("jobs", 1.0..).await;
     let take = "EVAL \"local job = redis.call('LPOP', 'q') redis.call('SET', job, job:rep(12000)) return job\" 1 q";
@@ -105,13 +112,23 @@ async fn queues_drain_and_scripts_add_only_after_they_remove() {
         ("EVAL \"return redis.call('DEL', 'active')\" 0", "1"),
         ("EVAL \"return redis.call('SET', 'new', 1)\" 1 new", "-OOM"),
         ("EVAL \"redis.call('DEL', 'new') return redis.call('SET', 'new', 1)\" 1 new", "-OOM"),
+        ("EVAL \"redis.call('LTRIM', 'new', 0, -1) return redis.call('SET', 'new', 1)\" 1 new", "-OOM"),
+        ("EVAL \"return redis.call('SET', 'lock', 'me', 'PX', 90000)\" 1 lock", "OK"),
+        ("EVAL \"return redis.call('SET', 'lock', 'you')\" 1 lock", "-OOM"),
         (take, "d"),
     ];
     for step in steps {
         redis.expect(&[step]).await;
     }
     cluster.until_used("jobs", 2.0..).await;
-    redis.expect(&[(take, "-ERR the script adds data"), ("LPOP q", "e"), ("EXISTS new e", "0")]).await;
+    redis
+        .expect(&[
+            (take, "-OOM the bucket has twice"),
+            ("XREADGROUP GROUP g new STREAMS x 0", "-OOM"),
+            ("LPOP q", "e"),
+            ("EXISTS new e", "0"),
+        ])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -123,3 +123,24 @@ async fn batches_and_bulk_commands_finish() {
     run("delete to --prefix k --yes");
     assert_eq!(run("keys to"), "");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compare_and_set_does_not_wait_behind_a_long_queue_of_commands() {
+    let _cpu = cpu::shared().await;
+    let mut cluster = Cluster::new();
+    cluster.set("node.redis.databases", "0=jobs");
+    cluster.start().await;
+    cluster.create("", "jobs", json!({"mode": "linearizable", "max_rate": 20})).await;
+    let mut last = cluster.call(0, "", "PUT /v1/kv/jobs/lock?timeout=20s", "me").await;
+    let mut others = Vec::new();
+    for _ in 0..100 {
+        let mut redis = cluster.connect(0, "").await;
+        redis.send(&"GET k\r\n".repeat(20)).await.unwrap();
+        others.push(redis);
+    }
+    for _ in 0..3 {
+        let version = last.headers["etag"].to_str().unwrap().to_owned();
+        last = cluster.send(0, &[("if-match", &version)], "PUT /v1/kv/jobs/lock?timeout=20s", "me").await;
+        assert_eq!(last.status, 204, "{}", last.body);
+    }
+}

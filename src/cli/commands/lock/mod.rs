@@ -147,6 +147,6 @@ async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Re
 }
 
 fn lost(id: &ObjectId, detail: &str) -> Failure {
-    let next = "check `quorate status`; a longer --ttl outlasts longer outages";
+    let next = "check `quorate status` and the bucket's max_rate; a longer --ttl outlasts longer outages";
     Failure::new(Exit::LockLost, format!("the lock {id} was lost {detail}"), next)
 }

@@ -165,7 +165,7 @@ impl Script<'_> {
             _ if command.access > self.access => {
                 return Err(CommandError::Invalid("Write commands are not allowed from read-only scripts."));
             }
-            _ => growth.run(command, args, || command.execute(slot, args))?,
+            _ => growth.run(command, args, slot)?,
         };
         slot.check_output(reply.approximate_len())?;
         Ok(reply)
