@@ -56,7 +56,7 @@ pub(crate) enum CommandError {
     StringTooLong,
     #[error("OOM the bucket has reached its max_bytes; delete keys or raise the limit")]
     BucketFull,
-    #[error("OOM the bucket has twice its max_bytes, so the script changed nothing; delete keys or raise the limit")]
+    #[error("OOM the bucket has twice its max_bytes, so nothing was changed; delete keys or raise the limit")]
     BucketOverfull,
     /// A program that runs on one key has used another, and must run again as a transaction.
     #[error("ERR the request uses another key, so nothing was changed")]

@@ -72,7 +72,7 @@ pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
 pub(crate) fn is_cancelled(output: &[u8]) -> bool {
     let first = output
         .strip_prefix(b"-ERR ")
-        .or_else(|| output.strip_prefix(b"-OOM the bucket has twice"))
+        .or_else(|| output.strip_prefix(b"-OOM "))
         .and_then(|_| output.split_inclusive(|byte| *byte == b'\n').next());
     first.is_some_and(|first| may_be_cancelled(first) && output.chunks(first.len()).all(|reply| reply == first))
 }
