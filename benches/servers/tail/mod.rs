@@ -25,8 +25,8 @@ const VALUE_SIZE: usize = 1024;
 const MEMORY_MIB: u32 = 128;
 const NODES: usize = 3;
 const WORK_DEADLINE: Duration = Duration::from_secs(1800);
-/// Anti-entropy skips keys that were written more recently than this.
-const RECENT_WRITES: Duration = Duration::from_secs(10);
+/// Anti-entropy may skip keys that were written more recently than this.
+const RECENT_WRITES: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
 pub(crate) enum Part {
