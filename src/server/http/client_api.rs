@@ -372,7 +372,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Bucket(Right::Read),
         description: "List a page of the keys and values that the bucket's creation hid on unreachable members",
         parameters: &["cursor", "timeout"],
-        answers: &[ok(&[BodyFormat { schema: page_schema, ..json_of::<RangePageDocument>() }])],
+        answers: &[ok(&[json_of::<RangePageDocument>()])],
         problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
         serve: Some(|call| Box::pin(buckets::list_stranded(call))),
         ..GET
@@ -427,7 +427,10 @@ pub(super) const TABLE: &[Endpoint] = &[
                 with: &[("bucket", "$request.path.bucket"), ("cursor", "$response.body#/cursor")],
                 body: None,
             }],
-            ..ok(&[json_of::<RangePageDocument>(), BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema }])
+            ..ok(&[
+                BodyFormat { schema: page_schema, ..json_of::<RangePageDocument>() },
+                BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema },
+            ])
         }],
         problems: &[BUCKET, QUORUM],
         serve: Some(|call| Box::pin(lists::keys(call))),
