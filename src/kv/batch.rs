@@ -5,9 +5,9 @@
 //! [`Session`](super::Session) runs operations on the same object in order. `Client::batch` sends a whole batch in one
 //! HTTP request.
 //!
-//! A batch has at most [`MAX_BATCH_OPS`] operations. Its writes start together, so those for one replica share messages
-//! and commits. Its reads start four at a time, since each may return a 4 MiB object, and then more while results are
-//! small. Once 8 MiB of values have been returned, further operations that return values are rejected and must be sent
+//! A batch has at most [`MAX_BATCH_OPS`] operations. Four run at a time, since each may return a 4 MiB object. A node
+//! runs more of an HTTP batch while it has slots to spare and results are small, so that they share messages and commits.
+//! Once 8 MiB of values have been returned, further operations that return values are rejected and must be sent
 //! separately.
 
 mod window;
@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 
+pub(crate) use self::window::BatchSlots;
 use self::window::Window;
 use super::{
     Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
@@ -185,7 +186,7 @@ pub(crate) async fn run_items<K: Kv + ?Sized>(
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
 ) -> Result<Vec<BatchResult>, Error> {
-    run_items_with(kv, clock, operations, &[], |_| {}).await
+    run_items_with(kv, clock, operations, &BatchSlots::new(0), &[], |_| {}).await
 }
 
 /// Like [`run_items`], but lets `limit` change each result as soon as it arrives.
@@ -195,6 +196,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     kv: &K,
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
+    slots: &BatchSlots,
     timelines: &[Timeline],
     mut limit: impl FnMut(&mut BatchResult),
 ) -> Result<Vec<BatchResult>, Error> {
@@ -202,12 +204,12 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     let began = clock.now();
     let mut done: Vec<Option<BatchResult>> = operations.iter().map(|_| None).collect();
     let mut waiting: VecDeque<usize> = (0..operations.len()).collect();
-    let mut window = Window::new();
+    let mut window = Window::new(slots);
     let mut in_flight = FuturesUnordered::new();
     let mut read = 0;
     loop {
         while let Some(&at) = waiting.front()
-            && window.try_start(operations[at].returns_value())
+            && window.try_start(&operations[at])
         {
             waiting.pop_front();
             let operation = operations[at].clone();
@@ -221,7 +223,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             });
         }
         let Some((at, was_wide, mut result)) = in_flight.next().await else { break };
-        window.finish(operations[at].returns_value().then(|| result.bytes()));
+        window.finish(&operations[at], &result);
         // A second attempt must not overtake a later operation on its object, which a session runs in order.
         let is_last_on_object = || operations[at + 1..].iter().all(|later| later.id() != operations[at].id());
         if was_wide && result.is_overload() && is_last_on_object() {
@@ -288,7 +290,12 @@ mod tests {
     }
 
     async fn run<K: Kv>(kv: &K, operations: Vec<Operation>) -> Vec<BatchResult> {
-        batch(kv, &*Env::real().clock, operations).await.unwrap()
+        run_in(kv, &BatchSlots::new(MAX_BATCH_OPS), operations).await
+    }
+
+    async fn run_in<K: Kv>(kv: &K, slots: &BatchSlots, operations: Vec<Operation>) -> Vec<BatchResult> {
+        let items = operations.into_iter().map(BatchItem::from).collect();
+        run_items_with(kv, &*Env::real().clock, items, slots, &[], |_| {}).await.unwrap()
     }
 
     #[tokio::test]
@@ -379,6 +386,25 @@ mod tests {
         assert!(kv.peak.swap(0, Ordering::Relaxed) > MAX_BATCH_OPS / 2);
         run(&kv, vec![put("large", &"v".repeat(20_000))]).await;
         run(&kv, vec![get("large"); MAX_BATCH_OPS]).await;
+        assert_eq!(kv.peak.load(Ordering::Relaxed), window::NARROW);
+    }
+
+    #[tokio::test]
+    async fn batches_share_the_slots_and_return_them() {
+        let kv = Slow::default();
+        let slots = BatchSlots::new(30);
+        let puts = |batch| (0..MAX_BATCH_OPS).map(|at| put(&format!("{batch}/{at}"), "v")).collect();
+        for batches in [10, 1] {
+            futures_util::future::join_all((0..batches).map(|batch| run_in(&kv, &slots, puts(batch)))).await;
+            assert_eq!(kv.peak.swap(0, Ordering::Relaxed), 30 + batches * window::NARROW);
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_that_return_values_stay_narrow() {
+        let kv = Slow::default();
+        let options = WriteOptions { return_body: true, ..WriteOptions::default() };
+        run(&kv, (0..50).map(|at| Operation::Put(id(&at.to_string()), "v".into(), options.clone())).collect()).await;
         assert_eq!(kv.peak.load(Ordering::Relaxed), window::NARROW);
     }
 

@@ -345,34 +345,3 @@ async fn client_batch_matches_the_in_process_batch() {
     assert_eq!(client.batch(many).await.unwrap_err().code, ErrorCode::BadParameter);
     assert_eq!(client.batch(Vec::new()).await, Ok(Vec::new()));
 }
-
-#[tokio::test]
-async fn handle_reads_and_replaces_many_keys_with_a_result_for_each() {
-    let server = server().await;
-    let client = server.client();
-    for handle in [client.open_bucket("remote"), quorate::BucketHandle::new(server.kv.clone(), "embedded")] {
-        let handle = handle.unwrap();
-        let check = async move {
-            let keys = || (0..150).map(|number| number.to_string());
-            assert!(handle.put_many(Vec::from_iter(keys().map(|key| (key, "old")))).await.iter().all(Result::is_ok));
-
-            // The ten largest values exceed the limits of one request and of one response.
-            let value_of = |key: &str| key.repeat(if key.len() == 1 { MAX_VALUE } else { 1 });
-            let mut entries = vec![(String::new(), "no key".to_owned()), ("big".to_owned(), "v".repeat(MAX_VALUE + 1))];
-            entries.push(("149".to_owned(), "repeated".to_owned()));
-            entries.extend(keys().rev().map(|key| (key.clone(), value_of(&key))));
-            let handle = handle.timeout(Duration::from_secs(30));
-            let results = handle.put_many(entries).await;
-            assert!(results[..2].iter().all(Result::is_err) && results[2..].iter().all(Result::is_ok), "{results:?}");
-
-            let mut results = handle
-                .get_many(Vec::from_iter([String::new(), "big".to_owned()].into_iter().chain(keys())))
-                .await
-                .into_iter();
-            assert!(results.next().unwrap().is_err());
-            assert_eq!(results.next().unwrap().unwrap(), None);
-            assert!(results.map(|result| result.unwrap().unwrap()).eq(keys().map(|key| value_of(&key))));
-        };
-        tokio::spawn(check).await.unwrap();
-    }
-}

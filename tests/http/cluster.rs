@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate::client::{Client, ClientConfig};
 use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::kv::{Kv, ReadOptions};
 use quorate::node::Node;
@@ -115,6 +116,39 @@ async fn batch_reads_its_writes_on_another_node_with_session_floors() {
         let read = results(round + 1, wrote.iter().enumerate().map(get).collect()).await;
         let missed = read.iter().filter(|result| result["value_b64"] != "dg").count();
         assert_eq!(missed, 0, "{read:?}");
+    }
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handle_reads_and_replaces_many_keys_with_a_result_for_each() {
+    const MAX_VALUE: usize = 1 << 20;
+    let cluster = three_nodes().await;
+    let config = ClientConfig::new([format!("http://{}", cluster.listeners.round_robin(0))]);
+    let client = Client::new(config, quorate::env::Env::real()).unwrap();
+    for handle in [client.open_bucket("remote"), cluster.nodes[0].open_bucket("embedded")] {
+        let handle = handle.unwrap().timeout(std::time::Duration::from_secs(30));
+        let check = async move {
+            let keys = || (0..150).map(|number| number.to_string());
+            handle.put_many(Vec::from_iter(keys().map(|key| (key, "old")))).await.into_iter().for_each(Result::unwrap);
+
+            // The ten largest values exceed the limits of one request and of one response.
+            let value_of = |key: &str| key.repeat(if key.len() == 1 { MAX_VALUE } else { 1 });
+            let mut entries = vec![(String::new(), "no key".to_owned()), ("big".to_owned(), "v".repeat(MAX_VALUE + 1))];
+            entries.push(("149".to_owned(), "repeated".to_owned()));
+            entries.extend(keys().rev().map(|key| (key.clone(), value_of(&key))));
+            let results = handle.put_many(entries).await;
+            assert!(results[..2].iter().all(Result::is_err) && results[2..].iter().all(Result::is_ok), "{results:?}");
+
+            let mut results = handle
+                .get_many(Vec::from_iter([String::new(), "big".to_owned()].into_iter().chain(keys())))
+                .await
+                .into_iter();
+            assert!(results.next().unwrap().is_err());
+            assert_eq!(results.next().unwrap().unwrap(), None);
+            assert!(results.map(|result| result.unwrap().unwrap()).eq(keys().map(|key| value_of(&key))));
+        };
+        tokio::spawn(check).await.unwrap();
     }
     cluster.end().await;
 }

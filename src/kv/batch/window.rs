@@ -1,32 +1,55 @@
-//! The limit on the operations of a batch that run at once.
+//! The limits on the operations of batches that run at once.
 
-/// The limit for operations that may each return a large object, and for all once the node is overloaded.
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::{BatchItem, BatchResult};
+
+/// Number of operations that a batch may always run, although each may return a large object.
 pub(super) const NARROW: usize = 4;
 /// Size of a result up to which further reads may run beside each other.
 const SMALL_RESULT_BYTES: usize = 16 << 10;
 /// Number of further reads that each small result allows.
 const GROWTH: usize = 8;
 
-pub(super) struct Window {
-    running: usize,
-    /// The running operations that return values.
-    reads: usize,
-    max_reads: usize,
-    is_overloaded: bool,
+/// The operations beyond [`NARROW`] that all batches of a node share, so that they do not crowd out other requests.
+#[derive(Debug)]
+pub(crate) struct BatchSlots(Semaphore);
+
+impl BatchSlots {
+    pub(crate) const fn new(slots: usize) -> Self {
+        Self(Semaphore::const_new(slots))
+    }
 }
 
-impl Window {
-    pub(super) const fn new() -> Self {
-        Self { running: 0, reads: 0, max_reads: NARROW, is_overloaded: false }
+/// The running operations of one batch.
+pub(super) struct Window<'a> {
+    /// `None` once the node is overloaded.
+    slots: Option<&'a BatchSlots>,
+    taken: Vec<SemaphorePermit<'a>>,
+    running: usize,
+    /// The running operations that return values.
+    returning: usize,
+    max_reads: usize,
+}
+
+impl<'a> Window<'a> {
+    pub(super) const fn new(slots: &'a BatchSlots) -> Self {
+        Self { slots: Some(slots), taken: Vec::new(), running: 0, returning: 0, max_reads: NARROW }
     }
 
     /// Counts an operation as running, if it may start.
-    pub(super) fn try_start(&mut self, returns_value: bool) -> bool {
-        if (self.is_overloaded && self.running >= NARROW) || (returns_value && self.reads >= self.max_reads) {
+    pub(super) fn try_start(&mut self, item: &BatchItem) -> bool {
+        // A read's result can be dropped if it turns out too large, but a write's cannot.
+        let max_returning = if matches!(item, BatchItem::Read(..)) { self.max_reads } else { NARROW };
+        if item.returns_value() && self.returning >= max_returning {
             return false;
         }
+        if self.running >= NARROW {
+            let Some(slot) = self.slots.and_then(|slots| slots.0.try_acquire().ok()) else { return false };
+            self.taken.push(slot);
+        }
         self.running += 1;
-        self.reads += usize::from(returns_value);
+        self.returning += usize::from(item.returns_value());
         true
     }
 
@@ -35,15 +58,16 @@ impl Window {
         self.running > NARROW
     }
 
-    pub(super) const fn finish(&mut self, returned_bytes: Option<usize>) {
+    pub(super) fn finish(&mut self, item: &BatchItem, result: &BatchResult) {
         self.running -= 1;
-        if let Some(bytes) = returned_bytes {
-            self.reads -= 1;
-            self.max_reads = if bytes > SMALL_RESULT_BYTES { NARROW } else { self.max_reads + GROWTH };
+        self.taken.truncate(self.running.saturating_sub(NARROW));
+        if item.returns_value() {
+            self.returning -= 1;
+            self.max_reads = if result.bytes() > SMALL_RESULT_BYTES { NARROW } else { self.max_reads + GROWTH };
         }
     }
 
     pub(super) const fn record_overload(&mut self) {
-        self.is_overloaded = true;
+        self.slots = None;
     }
 }

@@ -1,6 +1,6 @@
 //! Reads and writes of many keys in one call.
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -10,6 +10,13 @@ use crate::kv::{Outcome, ReadAnswer, ReadOptions, Value, WriteOptions};
 
 /// Bytes of values in one batch. The rest of its limit is for base64, keys and contexts.
 const MAX_VALUE_BYTES: usize = MAX_BATCH_BYTES / 2;
+
+/// Number of single requests that one call runs at once.
+const CONCURRENT_REQUESTS: usize = 16;
+
+async fn run_all<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    stream::iter(requests).buffered(CONCURRENT_REQUESTS).collect().await
+}
 
 impl BucketHandle {
     /// Like [`put`](Self::put) for each entry, and returns their results in order. It is not atomic. Entries with the same
@@ -67,7 +74,7 @@ impl<C: Codec> BucketHandle<C> {
                 }
             };
             let reads: Vec<_> = keys.iter().zip(answers).map(|(key, answer)| self.finish_get(key, answer)).collect();
-            results.extend(join_all(reads).await);
+            results.extend(run_all(reads).await);
         }
         results
     }
@@ -108,7 +115,7 @@ impl<C> BucketHandle<C> {
             .zip(puts.values)
             .map(|(key, value)| self.finish_put(key, value, batched.next().flatten()))
             .collect();
-        join_all(writes).await
+        run_all(writes).await
     }
 
     async fn finish_put(&self, key: &str, value: Value, batched: Option<BatchResult>) -> Result<(), HandleError> {

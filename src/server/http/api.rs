@@ -13,6 +13,7 @@ use super::{discovery, explain, headers};
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::kv::admin::backups::BackupAdmin;
+use crate::kv::batch::{BatchSlots, MAX_BATCH_OPS};
 use crate::kv::usage::UsageReports;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
@@ -69,6 +70,7 @@ pub struct Api {
     requests: AtomicU64,
     pub(super) responses: Arc<ResponseBudget>,
     pub(crate) bodies: Arc<BodyBudget>,
+    pub(super) batch_slots: BatchSlots,
     /// Permits for change streams.
     pub(super) streams: Arc<Semaphore>,
     pub(super) security: Arc<Security>,
@@ -96,6 +98,7 @@ impl Api {
         let access =
             AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
         Self {
+            batch_slots: BatchSlots::new(2 * MAX_BATCH_OPS),
             responses: ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(&metrics)),
             kv,
             node,

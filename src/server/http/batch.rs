@@ -302,7 +302,8 @@ async fn run_operations(
     let limit = response_size::limit_batch(&mut reservation);
     let explained = if query.explain()? { operations.len() } else { 0 };
     let timelines: Vec<_> = std::iter::repeat_with(Timeline::default).take(explained).collect();
-    let mut done = run_items_with(&*api.kv, &*api.env.clock, operations, &timelines, limit).await?.into_iter();
+    let mut done =
+        run_items_with(&*api.kv, &*api.env.clock, operations, &api.batch_slots, &timelines, limit).await?.into_iter();
     let mut reports = timelines.iter().map(Timeline::take_report);
     let encode = |result: Result<ObjectId, Problem>| match result {
         Err(invalid) => Some(ItemResult::failed(invalid)),
