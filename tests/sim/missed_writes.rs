@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::ListRange;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
@@ -145,5 +146,26 @@ fn read_at_all_outlasts_a_failed_fetch_of_a_missed_layout() {
         let options = ReadOptions { r: Level::All, ..ReadOptions::default() };
         let read = world.cluster.kv(2).unwrap().get(id(BUCKET, "0"), options).await;
         assert_eq!(read.unwrap().siblings.len(), 1);
+    });
+}
+
+#[test]
+fn purge_through_a_node_that_missed_an_earlier_one_removes_the_writes_since() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup::new(1, 3)).await;
+        let key = id("purged", "k");
+        let purge =
+            async |machine| world.cluster.node(machine).unwrap().purge_bucket(key.bucket.clone(), 5 * SECOND).await;
+        world.configure("purged", json!({"mode": "lww"})).await;
+        world.lose(|from, to, body| {
+            from == 2 && matches!(body, RequestBody::Layouts(_)) || to == 2 && matches!(body, RequestBody::Decide(_))
+        });
+        let first = purge(0).await.unwrap().generation;
+        let kv = world.cluster.kv(0).unwrap();
+        kv.put(key.clone(), "v".into(), Default::default()).await.unwrap();
+        assert!(world.cluster.node(2).unwrap().bucket(&key.bucket).unwrap().generation < first, "n2 must lag");
+
+        assert!(purge(2).await.unwrap().generation > first);
+        assert_eq!(kv.get(key.clone(), Default::default()).await.unwrap().siblings, []);
     });
 }

@@ -6,6 +6,7 @@
 //!
 //! Bounds: one stored record, for the newest layout's successor. Every proposal has a timeout.
 
+use std::collections::BTreeSet;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
@@ -50,6 +51,14 @@ pub enum ProposalOutcome {
         /// The chosen layout.
         winner: Layout,
     },
+}
+
+/// The outcome of a proposal if an equal layout may have been chosen before it began, unknown to this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EarlierTwin {
+    Wins,
+    /// For a change that differs each time. An earlier purge does not remove the writes that followed it.
+    Conflicts,
 }
 
 /// Error from proposing a layout.
@@ -118,6 +127,15 @@ impl LayoutManager {
 
     /// Proposes `next` as the newest layout's successor and returns the chosen layout. Retries until `timeout`.
     pub async fn propose(&self, next: Layout, timeout: Duration) -> Result<ProposalOutcome, ProposeError> {
+        self.propose_with(next, EarlierTwin::Wins, timeout).await
+    }
+
+    pub(crate) async fn propose_with(
+        &self,
+        next: Layout,
+        twin: EarlierTwin,
+        timeout: Duration,
+    ) -> Result<ProposalOutcome, ProposeError> {
         let inner = &self.inner;
         let snapshot = self.snapshot().filter(|snapshot| snapshot.is_member()).ok_or(ProposeError::NotServing)?;
         let complete = snapshot.view().is_complete();
@@ -148,6 +166,8 @@ impl LayoutManager {
         };
         let backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(1) };
         let mut attempt = 0;
+        // The acceptors that had accepted nothing when the proposal began. If they are a majority, nothing was chosen.
+        let mut undecided = BTreeSet::new();
         let mut request: Option<Request> = proposer.request();
         let outcome = loop {
             if !guard.start_attempt(proposer.round()) {
@@ -161,6 +181,7 @@ impl LayoutManager {
             }
             let mut over = None;
             while let Some((from, reply)) = pending.next().await {
+                undecided.extend(matches!(reply, Some(Reply::Promised { accepted: None, .. })).then_some(from));
                 match reply.map_or(ProposerStep::Wait, |reply| proposer.on_reply(from, reply)) {
                     ProposerStep::Wait => {}
                     ProposerStep::Send(request) => {
@@ -195,13 +216,13 @@ impl LayoutManager {
         guard.persist(layout.clone()).await?;
         self.announce_new_layout();
         Ok(match outcome {
-            Outcome::Won(decided) => {
+            Outcome::Won(decided) if twin == EarlierTwin::Wins || undecided.len() >= majority => {
                 let pledge = |(store, bytes): (StoreId, Bytes)| {
                     Some((store, u64::from_be_bytes(bytes.as_ref().try_into().ok()?)))
                 };
                 ProposalOutcome::Won { layout, pledges: decided.attestations.into_iter().filter_map(pledge).collect() }
             }
-            Outcome::Conflict(_) => ProposalOutcome::Conflict { winner: layout },
+            Outcome::Won(_) | Outcome::Conflict(_) => ProposalOutcome::Conflict { winner: layout },
         })
     }
 

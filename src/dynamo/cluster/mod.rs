@@ -43,6 +43,7 @@ pub use bootstrap::{BootstrapOptions, ClusterService};
 pub(crate) use buckets::ExtraSettings;
 pub use buckets::{BucketSettingsManager, SettingsUpdateError};
 pub use checkpoints::resume_key;
+pub(crate) use consensus::EarlierTwin;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
 pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};

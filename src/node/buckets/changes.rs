@@ -13,7 +13,9 @@ use super::emptiness::{Checked, EmptinessCheck};
 use super::lease::SettingsLeases;
 use super::releases::{self, check_members_support, check_special_mode};
 use super::{exclusion, grouping, guard_rails};
-use crate::dynamo::cluster::{ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError};
+use crate::dynamo::cluster::{
+    EarlierTwin, ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError,
+};
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -53,6 +55,7 @@ impl BucketChanges {
     pub(super) async fn propose_bucket_change(
         &self,
         deadline: Mono,
+        twin: EarlierTwin,
         check: Option<&EmptinessCheck<'_>>,
         make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
     ) -> Result<Option<Layout>, Error> {
@@ -70,13 +73,13 @@ impl BucketChanges {
             let check = check.filter(|check| check.is_needed(&snapshot, &next));
             let proposed = match (classify_successor(&snapshot.chain, snapshot.view().is_complete(), &next), check) {
                 (Err(reason), _) => Err(ProposeError::NotNow(reason)),
-                (Ok(_), None) => layout_manager.propose(next, left()).await,
+                (Ok(_), None) => layout_manager.propose_with(next, twin, left()).await,
                 (Ok(_), Some(_)) if turn.is_none() => {
                     turn = Some(self.node.env.timeout(left(), self.checking.lock()).await.map_err(|_| busy_error())?);
                     continue;
                 }
                 (Ok(_), Some(check)) => match Box::pin(check.run(&snapshot, next)).await? {
-                    Checked::Passed(next) => layout_manager.propose(next, left()).await,
+                    Checked::Passed(next) => layout_manager.propose_with(next, twin, left()).await,
                     Checked::Again(error) if left() <= RECHECK_DELAY => return Err(error),
                     Checked::Again(_) => {
                         turn = None;
@@ -198,7 +201,7 @@ impl BucketChanges {
         guard_rails::check_members(&self.node, &bucket, &spec, &before)?;
         grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
         let emptiness = EmptinessCheck::new(&self.node, &bucket, spec.ignore_unreachable == Some(true), deadline);
-        let decided = self.propose_bucket_change(deadline, Some(&emptiness), |newest| {
+        let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), |newest| {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.catalog.bucket_etag(&bucket, current).as_deref(), true)?;
             let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
@@ -284,7 +287,7 @@ impl BucketChanges {
             change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
         };
         let emptiness = EmptinessCheck::new(&self.node, &bucket, false, deadline);
-        self.propose_bucket_change(deadline, Some(&emptiness), make).await?;
+        self.propose_bucket_change(deadline, EarlierTwin::Conflicts, Some(&emptiness), make).await?;
         self.wait_for_layout_acks(deadline).await;
         drop(lease);
         self.catalog.bucket_view(&bucket)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::changes::{BucketChanges, bucket_error};
 use super::releases::{self, check_members_support};
+use crate::dynamo::cluster::EarlierTwin;
 use crate::features::cache::Source;
 use crate::features::transactions::TransactionHost;
 use crate::kv::transaction::not_linearizable_error;
@@ -40,7 +41,7 @@ impl TransactionHost for LockSupport {
             }
             // Concurrent proposals from one node would only preempt each other.
             let _one_at_a_time = self.marking_bucket.lock().await;
-            self.changes.propose_bucket_change(deadline, None, mark).await.map(drop)
+            self.changes.propose_bucket_change(deadline, EarlierTwin::Wins, None, mark).await.map(drop)
         })
     }
 }
