@@ -81,6 +81,12 @@ pub mod transactions {
     pub use crate::kv::{KeyOperation, KeyResult, Transaction, TransactionAnswer, TransactionRequest};
 }
 
+/// Secondary indexes on JSON fields.
+pub mod indexes {
+    #[doc(inline)]
+    pub use crate::kv::{BuildState, IndexKv, IndexProgress, IndexQuery, IndexScope, IndexSpec, IndexStatus};
+}
+
 /// Listing keys, and the elements of a Redis collection.
 pub mod listing {
     #[doc(inline)]

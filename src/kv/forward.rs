@@ -84,6 +84,12 @@ macro_rules! forward {
             $kv.as_cache()
         }
     };
+    (@as_indexes [$this:ident => $kv:expr $(, $wrap:ident)?]) => {
+        fn as_indexes(&self) -> Option<&dyn $crate::kv::IndexKv> {
+            let $this = self;
+            $kv.as_indexes()
+        }
+    };
     (@as_watch [$this:ident => $kv:expr $(, $wrap:ident)?]) => {
         fn as_watch(&self) -> Option<&dyn $crate::kv::WatchKv> {
             let $this = self;
@@ -153,5 +159,5 @@ pub(crate) use lists_through_range;
 impl<K: Kv + ?Sized> Kv for Arc<K> {
     forward!([this => **this] get, put, put_until, delete, submit, list, list_range, changes, transact);
     forward!([this => **this] elements, append_elements);
-    forward!([this => **this] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch);
+    forward!([this => **this] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch, as_indexes);
 }

@@ -107,11 +107,16 @@ impl ListCursor {
 
     /// Returns the key to resume after. Fails if the cursor is malformed or for another bucket or prefix.
     pub fn start_after(&self, bucket: &Bucket, prefix: &[u8]) -> Result<Bytes, Error> {
+        self.open(bucket, prefix, MAX_PREFIX_BYTES)
+    }
+
+    /// Like [`Self::start_after`], for a position of up to `max_bytes`.
+    pub(super) fn open(&self, bucket: &Bucket, prefix: &[u8], max_bytes: usize) -> Result<Bytes, Error> {
         let refused = |detail: &str| Error::refused(ErrorCode::BadParameter, detail);
         let damaged = || refused("invalid cursor; send the cursor from the previous page unchanged");
         let bytes = URL_SAFE_NO_PAD.decode(&self.0).map(Bytes::from).map_err(|_| damaged())?;
         match bytes.first() {
-            Some(&VERSION) if bytes.len() > 1 + CHECKSUM_LEN && bytes.len() <= 1 + CHECKSUM_LEN + MAX_PREFIX_BYTES => {}
+            Some(&VERSION) if bytes.len() > 1 + CHECKSUM_LEN && bytes.len() <= 1 + CHECKSUM_LEN + max_bytes => {}
             Some(&version) if version > VERSION => {
                 return Err(refused("this cursor comes from a newer release; send it to the node that issued it"));
             }

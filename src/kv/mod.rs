@@ -36,6 +36,7 @@ pub(crate) mod ensure;
 mod error;
 mod forward;
 mod handle;
+pub(crate) mod index;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod keyspace;
 mod lifetime;
@@ -58,8 +59,9 @@ pub mod wire;
 
 pub use crate::datatypes::atomic::{Condition, InvalidVersion, Version};
 pub use crate::protocol::causality::mergeable::Update;
+pub use crate::protocol::index::{IndexScope, IndexSpec};
 pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
-pub use crate::protocol::types::ListRange;
+pub use crate::protocol::types::{IndexQuery, ListRange};
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};
@@ -70,6 +72,7 @@ pub use error::{Error, ErrorCode, ReplicaReport};
 pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use handle::{Scan, ScanEntry};
+pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
@@ -316,7 +319,7 @@ pub trait Kv: Send + Sync {
     /// Returns one page of a bucket's keys. Use [`Pages`] to iterate over all pages.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>>;
 
-    /// Like [`list`](Self::list), between bounds or in reverse. Values come with their contexts.
+    /// Like [`list`](Self::list), between bounds, in reverse or by a secondary index. Values come with their contexts.
     ///
     /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps. Set
     /// [`ListOptions::r`], which defaults to `one`, to `quorum` for it to have every acknowledged write.
@@ -344,6 +347,11 @@ pub trait Kv: Send + Sync {
 
     /// Returns the operations that wait for changes, if supported. They bypass sessions and near caches.
     fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    /// Returns the management of secondary indexes, if supported.
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
         None
     }
 

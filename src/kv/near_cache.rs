@@ -338,7 +338,7 @@ impl Kv for NearCache {
     }
 
     forward!([this => this.0.source] list, list_range, changes, elements);
-    forward!([this => this.0.source] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch);
+    forward!([this => this.0.source] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch, as_indexes);
 }
 
 impl fmt::Debug for NearCache {

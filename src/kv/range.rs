@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
 use crate::protocol::types::{Bucket, ListRange};
 
-/// A page of up to this many keys within one group ends at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
+/// A page of up to this many keys of one group or index ends at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
 const FEW_KEYS: usize = 100;
 pub(crate) const SMALL_PAGE_BYTES: usize = 256 << 10;
 
@@ -18,6 +18,14 @@ pub struct RangeKey {
     /// The context with which a write replaces those values. A linearizable key has one only if a majority has confirmed
     /// its version.
     pub context: Option<ContextToken>,
+    /// In a query of a secondary index, the value of each indexed field.
+    pub term: Option<Vec<serde_json::Value>>,
+}
+
+impl RangeKey {
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.view.values.iter().flatten().filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum()
+    }
 }
 
 /// One page of [`Kv::list_range`](super::Kv::list_range).
@@ -28,7 +36,7 @@ pub struct RangePage {
     pub keys: Vec<RangeKey>,
     /// Cursor for the next page, or `None` on the last. A page can be short or empty and still have one.
     pub cursor: Option<ListCursor>,
-    /// Partitions that could not be read. A range within one group has none: it fails instead.
+    /// Partitions that could not be read. A query or a range within one group has none: it fails instead.
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,
@@ -36,7 +44,12 @@ pub struct RangePage {
 
 impl From<KeyPage> for RangePage {
     fn from(KeyPage { keys, cursor, gaps, layout }: KeyPage) -> Self {
-        Self { keys: keys.into_iter().map(|view| RangeKey { view, context: None }).collect(), cursor, gaps, layout }
+        Self {
+            keys: keys.into_iter().map(|view| RangeKey { view, context: None, term: None }).collect(),
+            cursor,
+            gaps,
+            layout,
+        }
     }
 }
 
@@ -71,7 +84,7 @@ impl ListRange {
     }
 
     pub(crate) fn has_small_pages(&self, options: &ListOptions, group_by: Option<char>) -> bool {
-        options.limit <= FEW_KEYS && self.is_in_one_group(options, group_by)
+        options.limit <= FEW_KEYS && (self.index.is_some() || self.is_in_one_group(options, group_by))
     }
 
     /// Validates a request, and returns the position after which its page starts.

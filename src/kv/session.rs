@@ -345,7 +345,7 @@ impl<K: Kv> Kv for Session<K> {
     }
 
     forward!([this => this.kv] list, list_range, changes);
-    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, as_watch);
+    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, as_watch, as_indexes);
 }
 
 impl<K: Kv> CacheKv for Session<K> {

@@ -7,6 +7,7 @@
 pub mod causality;
 #[doc(hidden)]
 pub mod gc;
+pub(crate) mod index;
 #[doc(hidden)]
 pub mod membership;
 #[doc(hidden)]

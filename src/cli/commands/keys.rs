@@ -82,6 +82,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let (mut left, mut count) = (args.limit.unwrap_or(u64::MAX), 0);
     let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
     let range = ListRange {
+        index: None,
         start: args.start.unwrap_or_default().into(),
         end: args.end.map(Into::into),
         reverse: args.reverse,

@@ -46,7 +46,7 @@ mod state;
 pub(crate) mod withdrawal;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
-pub(crate) use list::{GroupPage, GroupRead, ListMode};
+pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};
 pub(crate) use operation::ClientWrite;
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use super::list::RecentAssignments;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::protocol::quorum::{Level, LevelError, OwnersIn, RegionOwners, Requirement, requirement};
 use crate::protocol::ring::{BucketSettings, Layout};
@@ -139,6 +140,7 @@ pub(super) struct Routes {
     classes: Vec<ReplicationClass>,
     /// The class of each bucket with its own replica counts; all others are in the first.
     of_bucket: BTreeMap<Bucket, usize>,
+    pub(super) assignments: RecentAssignments,
 }
 
 impl Routes {
@@ -163,7 +165,7 @@ impl Routes {
                 of_bucket.insert(bucket.hidden(), class);
             }
         }
-        Self { snapshot: known, classes, of_bucket }
+        Self { snapshot: known, classes, of_bucket, assignments: RecentAssignments::default() }
     }
 
     /// Returns the layout snapshot that the routes are computed from.

@@ -230,6 +230,19 @@ impl Coordinator {
     }
 
     pub(crate) fn locate(&self, id: &ObjectId) -> Result<ObjectRoute, Error> {
+        let (known, routes) = self.member_routes()?;
+        let layout = known.newest();
+        let settings = layout.settings(&id.bucket);
+        let place = Place::of(layout.grid(), id, settings.generation);
+        let route = routes.get(place.partition, &id.bucket);
+        let (class, generation) = (layout.class_of(settings), settings.generation);
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
+        Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
+    }
+
+    /// Like [`Self::routes`], but fails unless this node is a member.
+    #[inline]
+    pub(super) fn member_routes(&self) -> Result<(Arc<LayoutSnapshot>, Arc<Routes>), Error> {
         let Some((known, routes)) = self.routes() else {
             let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
@@ -239,12 +252,7 @@ impl Coordinator {
             let detail = format!("this node was removed from the cluster by layout {}", layout.version());
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         }
-        let settings = layout.settings(&id.bucket);
-        let place = Place::of(layout.grid(), id, settings.generation);
-        let route = routes.get(place.partition, &id.bucket);
-        let (class, generation) = (layout.class_of(settings), settings.generation);
-        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
-        Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
+        Ok((known, routes))
     }
 
     /// Returns the current layout snapshot and its route cache, or `None` before the node has a layout.

@@ -4,6 +4,7 @@
 //! - [`Transfers`] copies partitions gained in a layout change.
 //! - Cleanup deletes data that this node no longer owns.
 //! - Purging deletes old generations of buckets.
+//! - Indexing builds and removes secondary indexes.
 //! - Expiry deletes expired objects.
 //! - [`Hints`] delivers missed writes.
 //! - [`AntiEntropy`] compares Merkle trees and repairs differences.
@@ -24,6 +25,7 @@ mod expiry;
 mod failures;
 mod gc;
 mod hints;
+mod indexes;
 mod marks;
 mod pacer;
 mod purge;
@@ -43,6 +45,7 @@ pub(crate) use compaction::spawn as spawn_compaction;
 pub(crate) use expiry::spawn as spawn_expiry;
 pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, execute_gc_step};
 pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait_for as wait_for_hints};
+pub(crate) use indexes::spawn as spawn_indexing;
 pub(crate) use purge::spawn as spawn_purging;
 pub(crate) use recovery::spawn as spawn_recovery;
 pub use recovery::{DataLossPermit, RecoveryState};

@@ -21,7 +21,7 @@ use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
-use crate::dynamo::replica::{Leaves, Replica, ReplicaError, Scrubbed};
+use crate::dynamo::replica::{Leaves, LocalIndexes, Replica, ReplicaError, Scrubbed};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, StorageError};
@@ -285,6 +285,7 @@ impl Scrub {
             self.scrub(partition).await?;
             self.inner.ahead.lock().again.remove(&partition.0);
         }
+        self.scrub_secondary_indexes().await?;
         {
             let mut report = self.lock();
             (report.ended, report.next) = (Some(env.clock.wall()), 0);
@@ -307,6 +308,26 @@ impl Scrub {
             }
         }
         if report.waiting > 0 { self.save_checkpoint().await } else { Ok(()) }
+    }
+
+    async fn scrub_secondary_indexes(&self) -> Result<(), ReplicaError> {
+        let Inner { replica, metrics, worker, .. } = &*self.inner;
+        for index in LocalIndexes(replica).all() {
+            let bucket = &index.bucket;
+            match LocalIndexes(replica).scrub(&index, |worked| worker.rest_or_pause(Priority::Low, worked)).await {
+                Ok(0) => {}
+                Ok(corrections) => {
+                    metrics.indexes.corrected.inc_by(corrections);
+                    warn!(%bucket, corrections, "scrub corrected entries of a secondary index");
+                }
+                // Repeating the pass would not help.
+                Err(ReplicaError::Damaged) => {
+                    worker.record_error(format!("cannot check an index of bucket {bucket}: stored data is damaged"))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     async fn save_checkpoint(&self) -> Result<(), ReplicaError> {

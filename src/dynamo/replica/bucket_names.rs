@@ -2,12 +2,11 @@
 
 use std::ops::Bound::{Included, Unbounded};
 
-use super::class::prefix_end;
 use super::index::{ListVisibility, index_visibility};
 use super::place::name_of;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
-use crate::protocol::types::{Bucket, PartitionId};
+use crate::protocol::types::{Bucket, PartitionId, prefix_end};
 
 /// Maximum seeks per storage job.
 const SEEKS_PER_JOB: usize = 64;

@@ -125,14 +125,6 @@ impl Classes {
     }
 }
 
-/// Returns the smallest key above all keys with this prefix, if one exists.
-pub(super) fn prefix_end(front: &[u8]) -> Option<Vec<u8>> {
-    let last = front.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut after = front[..=last].to_vec();
-    after[last] += 1;
-    Some(after)
-}
-
 impl Shard {
     pub(super) fn grid(&self) -> Grid {
         Grid::new(self.partitions).unwrap_or_default()

@@ -5,14 +5,14 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 
-use super::class::{bucket_prefix, prefix_end};
+use super::class::bucket_prefix;
 use super::gc::GcStates;
 use super::hints::{Hint, hint_key, target_of};
 use super::place::{Place, name_of};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::types::{Bucket, Key, PartitionId, StoreId};
+use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, prefix_end};
 
 /// Objects in the order of their keys.
 pub(crate) type Objects<'a> = Box<dyn Iterator<Item = Result<(Key, Object), StorageError>> + 'a>;

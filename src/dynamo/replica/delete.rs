@@ -19,7 +19,7 @@ use super::scan::{Chunk, Limit, Span, end_of, successor};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::causality::decode_object;
+use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Bucket, Digest, PartitionId};
 
@@ -51,6 +51,8 @@ pub(super) struct Deletion {
     indexed_digest: Option<Digest>,
     element: Option<Element>,
     counted: Option<Contribution>,
+    /// The record whose entries leave the secondary indexes. A purge needs none, because it drops whole indexes.
+    record: Option<Bytes>,
 }
 
 impl Deletion {
@@ -63,7 +65,11 @@ impl Deletion {
     ) -> Self {
         let indexed = entry.and_then(index_digest);
         let element = Element::load(storage, grid, &stored, indexed);
-        Self { stored, indexed_digest: indexed.map(|(digest, _)| digest), element, counted }
+        Self { stored, indexed_digest: indexed.map(|(digest, _)| digest), element, counted, record: None }
+    }
+
+    pub(super) fn with_record(self, record: Option<Bytes>) -> Self {
+        Self { record, ..self }
     }
 
     /// Reads the first keys of a span, including those that lack a record or an index entry.
@@ -71,17 +77,18 @@ impl Deletion {
         let records = span.read_records(storage, Limit::keys(KEYS_PER_STEP))?;
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
-            let object = record.ok().and_then(|record| decode_object(record).ok());
+            let record = record.ok();
+            let object = record.clone().and_then(|record| decode_object(record).ok());
             let counted = object.map(|object| Contribution::of(&stored, &object));
-            found.insert(stored, (None, counted));
+            found.insert(stored, (None, counted, record));
         }
         for entry in span.through(records.next.as_ref()).scan(storage, Keyspace::Index) {
             let (stored, entry) = entry?;
             found.entry(stored).or_default().0 = Some(entry);
         }
-        let items = found
-            .into_iter()
-            .map(|(stored, (entry, counted))| Self::new(storage, grid, stored, entry.as_deref(), counted));
+        let items = found.into_iter().map(|(stored, (entry, counted, record))| {
+            Self::new(storage, grid, stored, entry.as_deref(), counted).with_record(record)
+        });
         Ok(Chunk { items: items.collect(), next: records.next })
     }
 }
@@ -321,7 +328,9 @@ impl Shard {
         if all().any(|object| object.counted.is_none()) {
             self.recount(partition)?;
         }
-        for Deletion { stored, element, counted, .. } in all() {
+        let indexes = self.indexes.load();
+        for Deletion { stored, element, counted, record, .. } in all() {
+            indexes.update(self, stored, record.as_ref(), &Object::new(), &mut changes.batch);
             changes.replace(partition, stored, counted.unwrap_or_default(), Contribution::default());
             match element {
                 Some(element) => changes.add_to_leaf(partition, stored, element.negated()),

@@ -138,14 +138,17 @@ impl Shard {
             }
             let Ok(Some(record)) = self.storage.get(Keyspace::Objects, &stored) else { continue };
             bytes += record.len();
-            if let Ok(object) = decode_object(record)
+            if let Ok(object) = decode_object(record.clone())
                 && u64::from(hour_of(object.horizon())) == due.time
                 && let Some(greatest) = object.context().greatest_stamp()
             {
                 floor = floor.max(greatest);
                 let entry = self.storage.get(Keyspace::Index, &stored).ok().flatten();
                 let counted = Some(Contribution::of(&stored, &object));
-                expired.push(Deletion::new(&*self.storage, self.grid(), stored, entry.as_deref(), counted));
+                expired.push(
+                    Deletion::new(&*self.storage, self.grid(), stored, entry.as_deref(), counted)
+                        .with_record(Some(record)),
+                );
             }
             if bytes >= MAX_BYTES_PER_JOB {
                 yielded_at = Some(row);

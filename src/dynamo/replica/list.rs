@@ -429,7 +429,7 @@ impl Shard {
 }
 
 /// Counts an object's visible and expired siblings at `now`.
-fn sibling_counts(object: &crate::protocol::causality::Object, now: Wall) -> (u32, u32) {
+pub(super) fn sibling_counts(object: &crate::protocol::causality::Object, now: Wall) -> (u32, u32) {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     (count(crate::kv::views(object, now).len()), count(crate::kv::expired(object, now)))
 }

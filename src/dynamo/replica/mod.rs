@@ -50,6 +50,7 @@ mod runner;
 pub(crate) mod salvage;
 mod scan;
 mod scrub;
+mod secondary;
 mod shard;
 mod shared_commit;
 pub(crate) mod snapshot;
@@ -95,6 +96,7 @@ pub(crate) use register::{Phase, Vote};
 pub use restored::{clear_meta, copied_from, restore};
 pub(crate) use scan::end_of_bucket;
 pub use scrub::{Leaves, Scrubbed};
+pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub(crate) use shard::WriteConditions;
 pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
 pub(crate) use stranded::StrandedKeys;
@@ -163,6 +165,7 @@ struct Inner {
     observers: observer::Observers,
     change_logs: Arc<change_log::ChangeLogs>,
     next_keys: Arc<list::NextKeys>,
+    indexes: secondary::SharedIndexes,
     stranded: stranded::StrandedBuckets,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
@@ -237,6 +240,7 @@ impl Replica {
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let census = Arc::new(census::Census::open(&*storage, identity.boot(), options.partitions)?);
+        let indexes = Arc::new(arc_swap::ArcSwap::from_pointee(secondary::IndexSet::load(&*storage)?));
         let move_needed = Arc::<Notify>::default();
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
@@ -267,6 +271,7 @@ impl Replica {
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
+            shard.indexes = Arc::clone(&indexes);
             shard.next_keys = Arc::clone(&next_keys);
             let activity = Activity::new(&env.clock);
             shard_activity.push(Arc::clone(&activity));
@@ -306,6 +311,7 @@ impl Replica {
                 observers,
                 change_logs,
                 next_keys,
+                indexes,
                 stranded,
                 metrics: Arc::clone(metrics),
                 queues,

@@ -11,6 +11,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use super::health::unsynced_entry;
 use super::hints;
 use super::identity::{NODE, STORE};
+use super::secondary::IndexSet;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::types::{PartitionId, StoreId};
 
@@ -55,6 +56,7 @@ pub fn restore(
     stores: &BTreeMap<StoreId, StoreId>,
     partitions: u32,
 ) -> Result<(), StorageError> {
+    IndexSet::load(storage)?.rebuild(storage)?;
     let node = storage.get(Keyspace::Meta, NODE)?;
     let mut batch = Batch::new();
     clear_meta(storage, &mut batch, &CLEARED_PREFIXES)?;

@@ -18,6 +18,7 @@ use super::identity::CLEAN;
 use super::index::index_entry;
 use super::place::{Place, leaf_key, name_of};
 use super::restored::clear_meta;
+use super::secondary::IndexSet;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
@@ -50,7 +51,8 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
     counts.unreadable_hint_ranges = scan_readable(from, Keyspace::Hints, |key, hint| copy(Keyspace::Hints, key, hint))?;
     let mut batch = Batch::new();
     batch.delete(Keyspace::Meta, CLEAN);
-    // The change logs were left behind.
+    // The entries of secondary indexes and the change logs were left behind.
+    IndexSet::load(to)?.rebuild(to)?;
     batch.put(Keyspace::Meta, change_log::SALVAGED, Bytes::new());
     // The last scrub report describes the old files, and the records of an unfinished ingestion are now indexed.
     clear_meta(to, &mut batch, &[b"scrub/", super::ingest::INTENTS])?;

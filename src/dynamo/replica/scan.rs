@@ -8,13 +8,13 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::class::{bucket_prefix_of, prefix_end};
+use super::class::bucket_prefix_of;
 use super::place::range_of;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
-use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{PartitionId, prefix_end};
 
 /// The keys between `after` and `end`, without those two.
 #[derive(Clone, Debug)]

@@ -323,9 +323,11 @@ impl Shard {
         Ok((digest, hour, Some(index_entry(&digest, &object))))
     }
 
-    /// Assigns a new ownership ID, because dots may be lost (I-MINT), and has the partition compared and recounted.
+    /// Assigns a new ownership ID, because dots may be lost (I-MINT), and has the partition compared and recounted,
+    /// and the secondary indexes rebuilt.
     pub(super) fn handle_possible_loss(&self, partition: PartitionId, batch: &mut Batch) -> Result<(), ReplicaError> {
         self.identity.renew_ownership_id(partition).map_err(|failed| self.commit_failed(&failed))?;
+        self.indexes.load().rebuild(&*self.storage).map_err(|failed| self.commit_failed(&failed))?;
         self.mark_for_comparison(partition, batch);
         self.recount(partition)
     }

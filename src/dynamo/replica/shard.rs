@@ -37,6 +37,7 @@ use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::scan::{ChunkRead, Running};
+use super::secondary::SharedIndexes;
 use super::shared_commit::{CommitRole, Committer};
 use super::snapshot::Snapshotting;
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
@@ -214,6 +215,8 @@ pub(super) struct Loaded {
     pub(super) object: Object,
     /// The stored object's digest and expiry hour, if there is one.
     stored: Option<(Digest, u32)>,
+    /// The stored record, unless its entries in secondary indexes may be missing.
+    indexed: Option<Bytes>,
     /// How the census counts the stored object.
     counted: Contribution,
     /// The pending change, if any.
@@ -272,6 +275,7 @@ pub(super) struct Shard {
     pub(super) observers: Observers,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) next_keys: Arc<super::list::NextKeys>,
+    pub(super) indexes: SharedIndexes,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
     pub(super) chunk_reads: Running<ChunkRead>,
     pub(super) leaf_scans: Running<LeafScan>,
@@ -313,6 +317,7 @@ impl Shard {
             observers: Observers::default(),
             change_logs: Arc::default(),
             next_keys: Arc::default(),
+            indexes: Arc::default(),
             recent: Arc::default(),
             chunk_reads: Running::default(),
             leaf_scans: Running::default(),
@@ -609,12 +614,14 @@ impl Shard {
         })
     }
 
-    /// Marks all partitions as rolled back and starts a new incarnation.
+    /// Marks all partitions as rolled back, has the secondary indexes rebuilt, and starts a new incarnation.
     pub(super) fn roll_back(&self) -> Result<(), StorageError> {
         let all: Vec<PartitionId> = (0..self.partitions).map(PartitionId).collect();
+        // A failure must not keep the partitions from being marked in memory.
+        let rebuilt = self.indexes.load().rebuild(&*self.storage);
         let mut extra = Batch::new();
         super::delete::set_rollback_flag(&mut extra);
-        self.health.mark_rolled_back(&*self.storage, &all, extra)?;
+        self.health.mark_rolled_back(&*self.storage, &all, extra).and(rebuilt)?;
         self.identity.renew(Renewal::RolledBack)
     }
 
@@ -632,7 +639,7 @@ impl Shard {
         let is_recovery = request.cause == MergeCause::Mend;
         let first = is_recovery && !loaded.contains_key(&place.stored);
         if first {
-            let found = self.load_for_recovery(place)?;
+            let found = Loaded { indexed: None, ..self.load_for_recovery(place)? };
             // Check before exposing the object to the rest of the batch, so that a failure leaves the key quarantined.
             self.check_rollback(place, &found.object, incoming.context())?;
             loaded.insert(place.stored.clone(), found);
@@ -834,10 +841,12 @@ impl Shard {
         self.reclassify_buckets(&loaded, &mut batch);
         let mut changes = Changes::new(self, batch);
         let now = self.env.clock.now();
+        let indexes = self.indexes.load();
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
             changes.replace(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
+            indexes.update(self, &stored, entry.indexed.as_ref(), &entry.object, &mut changes.batch);
             if entry.unknown {
                 changes.doubt_leaves(partition, &stored);
             }
@@ -881,7 +890,8 @@ fn replay(
 impl Loaded {
     pub(super) fn decode(stored: &[u8], record: Bytes) -> Result<Self, impl std::error::Error + use<>> {
         let digest = digest_of_record(&record);
-        decode_object(record).map(|object| Self {
+        decode_object(record.clone()).map(|object| Self {
+            indexed: Some(record),
             stored: Some((digest, hour_of(object.horizon()))),
             counted: Contribution::of(stored, &object),
             object,

@@ -4,14 +4,14 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 
-use super::class::{bucket_prefix, prefix_end};
+use super::class::bucket_prefix;
 use super::hints::hint_key;
 use super::index::{ListVisibility, index_visibility};
 use super::{Hint, Replica, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::causality::decode_head;
 use crate::protocol::ring::Layout;
-use crate::protocol::types::{Bucket, PartitionId, Wall};
+use crate::protocol::types::{Bucket, PartitionId, Wall, prefix_end};
 
 /// Maximum seeks and entries per storage job.
 const STEPS_PER_JOB: usize = 512;

@@ -143,7 +143,7 @@ impl<C> Scan<C> {
 impl<C: Codec> Scan<C> {
     /// Returns the next entry, or `None` at the end. After a failed request, calling it again retries.
     pub async fn next(&mut self) -> Result<Option<ScanEntry<C::Item>>, HandleError> {
-        let Some(RangeKey { view, context }) = self.next_listed(true).await? else { return Ok(None) };
+        let Some(RangeKey { view, context, .. }) = self.next_listed(true).await? else { return Ok(None) };
         let name = String::from_utf8_lossy(view.key.as_bytes()).into_owned();
         let values = view.values.into_iter().flatten().filter_map(|sibling| sibling.value);
         let values = values.map(|value| BucketHandle::<C>::decode(&name, value.bytes)).collect::<Result<_, _>>()?;

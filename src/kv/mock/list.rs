@@ -46,7 +46,7 @@ pub(super) fn page(
         let sizes = values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
         bytes += id.key.as_bytes().len() + sizes.map(|value| value.bytes.len()).sum::<usize>();
         let view = KeyView { key: id.key.clone(), etag, siblings, values };
-        page.keys.push(RangeKey { view, context: options.values.then_some(context) });
+        page.keys.push(RangeKey { view, context: options.values.then_some(context), term: None });
         last = Some(id);
     }
     Ok(page)

@@ -16,11 +16,14 @@ pub(crate) struct RangeKeyDocument {
     /// confirmed its version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     context: Option<ContextToken>,
+    /// With `index`: the value of each indexed field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    term: Option<Vec<serde_json::Value>>,
 }
 
 impl From<&RangeKey> for RangeKeyDocument {
     fn from(key: &RangeKey) -> Self {
-        Self { key: KeyDocument::from(&key.view), context: key.context.clone() }
+        Self { key: KeyDocument::from(&key.view), context: key.context.clone(), term: key.term.clone() }
     }
 }
 
@@ -28,7 +31,7 @@ impl RangeKeyDocument {
     /// Returns `None` if a field is malformed.
     #[cfg(feature = "client")]
     pub(crate) fn decode(self) -> Option<RangeKey> {
-        Some(RangeKey { view: self.key.view()?, context: self.context })
+        Some(RangeKey { view: self.key.view()?, context: self.context, term: self.term })
     }
 }
 

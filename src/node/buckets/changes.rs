@@ -12,7 +12,7 @@ use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
 use super::lease::SettingsLeases;
 use super::releases::{self, check_members_support, check_special_mode};
-use super::{exclusion, grouping, guard_rails};
+use super::{exclusion, grouping, guard_rails, indexes};
 use crate::dynamo::cluster::{
     EarlierTwin, ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError,
 };
@@ -46,6 +46,7 @@ pub(crate) struct BucketChanges {
 
 impl BucketChanges {
     pub(crate) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
+        indexes::serve(&node.peers, &node.replica);
         let leases = SettingsLeases::start(NodeContext::of(&node.layout_manager));
         Self { node: Arc::clone(node), catalog: catalog.clone(), leases, checking: tokio::sync::Mutex::default() }
     }
@@ -133,7 +134,7 @@ impl BucketChanges {
     }
 
     /// Waits until all members with a working disk use the newest layout, or until the deadline.
-    async fn wait_for_layout_acks(&self, deadline: Mono) {
+    pub(super) async fn wait_for_layout_acks(&self, deadline: Mono) {
         let (clock, layout_manager, peers) = (&self.node.env.clock, &self.node.layout_manager, &self.node.peers);
         let mut version = None;
         while clock.now() < deadline {
@@ -228,6 +229,7 @@ impl BucketChanges {
             }
             spec.delimiter(current)?;
             let Some(next) = next else { return Ok(None) };
+            indexes::check_kind(&next, &bucket)?;
             exclusion::check_members(&self.node, &bucket, newest, &next)?;
             grouping::apply(&self.node, &bucket, &spec, newest, next).map(Some)
         });

@@ -8,6 +8,7 @@ mod emptiness;
 mod exclusion;
 mod grouping;
 pub(super) mod guard_rails;
+mod indexes;
 mod lease;
 pub(super) mod locks;
 pub(super) mod names;

@@ -35,6 +35,10 @@ impl Kv for Node {
         Some(self)
     }
 
+    fn as_indexes(&self) -> Option<&dyn crate::kv::IndexKv> {
+        Some(self)
+    }
+
     fn as_watch(&self) -> Option<&dyn crate::kv::WatchKv> {
         Some(self)
     }

@@ -9,19 +9,22 @@ use super::dispatch::Requests;
 use super::elements;
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
+use super::query::QueryPage;
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
 use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
+use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     ContextToken, ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage,
     ReadAnswer, ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
 };
 use crate::protocol::causality::TokenKeys;
+use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
 
 /// Number of keys of a page that are read or assembled at once.
-const CONCURRENT_READS: usize = 8;
+pub(super) const CONCURRENT_READS: usize = 8;
 
 pub(super) async fn list_range(
     requests: &Requests,
@@ -33,7 +36,15 @@ pub(super) async fn list_range(
     let node = &requests.node;
     node.wait_while_paused().await;
     let token_keys = node.ensure_serving()?;
-    let after = range.resume_after(bucket, &options)?;
+    // Taken first: after a purge, a context of the older generation replaces nothing.
+    let layout = node.newest_layout()?;
+    let settings = layout.settings(bucket);
+    let query = range.index.as_deref().map(|query| {
+        let index = layout.index(bucket, &query.name).ok_or_else(|| unknown_index_error(bucket, &query.name))?;
+        PageQuery::new(index, settings.delimiter().map(Delimiter::byte), query, range, &options)
+    });
+    let query = query.transpose()?;
+    let after = query.as_ref().map_or_else(|| range.resume_after(bucket, &options), |query| Ok(query.after.clone()))?;
     if let Some(cache) = node.cache.bucket(bucket) {
         let advice = cache.backing().map(|backing| format!("; list {backing} instead")).unwrap_or_default();
         let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
@@ -49,7 +60,8 @@ pub(super) async fn list_range(
         after,
         keys: limit,
         bytes,
-        values,
+        // A query matches the values even if it does not return them.
+        values: values || query.is_some(),
         r,
         timeout,
         trace: trace.map(|trace| trace.id),
@@ -60,11 +72,14 @@ pub(super) async fn list_range(
         plan: &plan,
         range,
         token_keys: &token_keys,
-        // Taken first: after a purge, a context of the older generation replaces nothing.
-        generation: node.newest_layout()?.settings(bucket).generation,
+        generation: settings.generation,
         deadline: node.env.clock.now() + timeout,
         trace,
     };
+    if let Some(query) = &query {
+        let page = Box::pin(QueryPage::build(&builder, query)).await?;
+        return admitted.confirm().map(|()| page);
+    }
     let coordinator = &node.coordinator;
     if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
         admitted.confirm()?;
@@ -90,9 +105,9 @@ fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {
 }
 
 /// Turns listed keys into a page. Those on which the replicas differ, and large collections, need further reads.
-struct PageBuilder<'a> {
-    requests: &'a Requests,
-    plan: &'a ListPlan,
+pub(super) struct PageBuilder<'a> {
+    pub(super) requests: &'a Requests,
+    pub(super) plan: &'a ListPlan,
     range: &'a ListRange,
     token_keys: &'a TokenKeys,
     generation: u64,
@@ -115,8 +130,7 @@ impl PageBuilder<'_> {
             let mut bytes = 0;
             while let Some(read) = reads.next().await {
                 let (position, key) = read?;
-                let values = key.iter().flat_map(|key| key.view.values.iter().flatten());
-                bytes += values.filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum::<usize>();
+                bytes += key.as_ref().map_or(0, RangeKey::value_bytes);
                 keys.extend(key);
                 if bytes >= self.plan.bytes || self.time_left() < self.plan.timeout / 4 {
                     upto = Some(position);
@@ -128,19 +142,20 @@ impl PageBuilder<'_> {
         Ok(RangePage { keys, cursor, ..RangePage::default() })
     }
 
-    fn time_left(&self) -> Duration {
+    fn read_timeout(&self) -> Duration {
+        self.time_left().max(self.plan.timeout / 4)
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
         time_left(self.deadline, self.requests.node.env.clock.now())
     }
 
     fn id_at(&self, position: Bytes) -> Result<ObjectId, Error> {
-        let key = Key::new(self.range.key_at(position)).map_err(|_| {
-            let detail = "a replica listed an invalid key; this is a bug, please report it";
-            Error::new(ErrorCode::Internal, Outcome::Unknown, detail)
-        })?;
+        let key = Key::new(self.range.key_at(position)).map_err(|_| invalid_key_error())?;
         Ok(ObjectId::new(self.plan.bucket.clone(), key))
     }
 
-    fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
+    pub(super) fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
         let object = found.object.as_ref().filter(|_| self.plan.values);
         let context = object.and_then(|object| match object.is_register() {
             false if object.is_mergeable() => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
@@ -157,18 +172,17 @@ impl PageBuilder<'_> {
             siblings: found.siblings,
             values: object.map(|object| live(views(object, self.plan.now))),
         };
-        RangeKey { view, context }
+        RangeKey { view, context, term: None }
     }
 
     /// Returns a key after any further read that it needs, or `None` if that finds it deleted.
     async fn complete(&self, position: Bytes, found: Option<FoundKey>) -> Result<(Bytes, Option<RangeKey>), Error> {
         let id = self.id_at(position.clone())?;
-        let timeout = self.time_left().max(self.plan.timeout / 4);
-        let Some(found) = found else { return Ok((position, self.read(id, timeout).await?)) };
+        let Some(found) = found else { return Ok((position, self.read(id).await?)) };
         let mut key = self.describe(id.clone(), &found);
         if let Some(state) = root_state(&found) {
             let version = state.version;
-            let read = elements::assemble(&self.requests.atomic, &id, state.into_read(), timeout).await?;
+            let read = elements::assemble(&self.requests.atomic, &id, state.into_read(), self.read_timeout()).await?;
             if read.version != version {
                 key.view.etag = read.version.into();
                 key.context = None;
@@ -179,8 +193,9 @@ impl PageBuilder<'_> {
     }
 
     /// Reads one key, which merges and repairs its copies.
-    async fn read(&self, id: ObjectId, timeout: Duration) -> Result<Option<RangeKey>, Error> {
-        let options = ReadOptions { r: self.plan.r, timeout, trace: self.trace, ..ReadOptions::default() };
+    pub(super) async fn read(&self, id: ObjectId) -> Result<Option<RangeKey>, Error> {
+        let options =
+            ReadOptions { r: self.plan.r, timeout: self.read_timeout(), trace: self.trace, ..ReadOptions::default() };
         let mut observation = Observation::of_operation(&self.requests.node, Metric::Read(options.r));
         let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options)).await;
         observation.end(&mut result, false);
@@ -193,8 +208,16 @@ impl PageBuilder<'_> {
         // A linearizable key that was read from a minority has no ETag. This one matches no condition.
         let etag = answer.etag.unwrap_or(ETag { digest: Digest([0; _]), expired: 0 });
         let values = self.plan.values.then(|| live(answer.siblings));
-        Ok(Some(RangeKey { view: KeyView { key: id.key, etag, siblings, values }, context }))
+        Ok(Some(RangeKey { view: KeyView { key: id.key, etag, siblings, values }, context, term: None }))
     }
+}
+
+pub(super) fn invalid_key_error() -> Error {
+    Error::new(
+        ErrorCode::Internal,
+        Outcome::Unknown,
+        "a replica listed an invalid key; this is a bug, please report it",
+    )
 }
 
 fn live(mut siblings: Vec<SiblingView>) -> Vec<SiblingView> {

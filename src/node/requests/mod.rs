@@ -13,6 +13,7 @@ mod keyspace;
 mod list;
 mod mergeable;
 pub(super) mod observation;
+mod query;
 mod retry;
 mod routing;
 mod store;

@@ -69,6 +69,26 @@ bugs! {
     /// A settings change succeeds without checking that it has held its lease throughout.
     TrustSettingsLease = TRUST_SETTINGS_LEASE,
 
+    // Queries of secondary indexes
+    /// A coordinator asks one replica of each partition, whatever the level.
+    QueryAsksOneReplica = QUERY_ASKS_ONE_REPLICA,
+    /// A replica answers before it has built the index.
+    QueryUsesUnbuiltIndex = QUERY_USES_UNBUILT_INDEX,
+    /// A coordinator leaves out the partitions that have too few replicas.
+    QueryHidesGaps = QUERY_HIDES_GAPS,
+    /// A replica also lists the partitions that it was not asked for.
+    QueryListsUnaskedPartitions = QUERY_LISTS_UNASKED_PARTITIONS,
+    /// A replica reports the position of its last row, instead of the last one scanned.
+    QueryEndsAtLastMatch = QUERY_ENDS_AT_LAST_MATCH,
+    /// A coordinator takes rows up to the end of the longest reply.
+    QueryPassesShortReply = QUERY_PASSES_SHORT_REPLY,
+    /// A coordinator accepts a row that some replies lack.
+    QueryIgnoresSilence = QUERY_IGNORES_SILENCE,
+    /// A coordinator returns a key that it has read without matching it again.
+    QuerySkipsSecondMatch = QUERY_SKIPS_SECOND_MATCH,
+    /// The cursor of a full page follows the last candidate, instead of the last one settled.
+    QueryCursorSkipsRows = QUERY_CURSOR_SKIPS_ROWS,
+
     // Blind writes
     /// A blind delete or overwrite replaces only the versions of its coordinator, and an update ignores a
     /// concurrent expiry.

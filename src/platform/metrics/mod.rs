@@ -38,6 +38,7 @@ mod degradation;
 mod fleet;
 mod groups;
 mod hints;
+mod indexes;
 mod process;
 mod redis;
 mod relay;
@@ -102,6 +103,7 @@ pub struct Metrics {
     pub(crate) token_expiry: token_expiry::TokenExpiryMetrics,
     pub(crate) fleet: fleet::FleetMetrics,
     pub(crate) redis: redis::RedisMetrics,
+    pub(crate) indexes: indexes::IndexMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
@@ -138,6 +140,7 @@ impl Metrics {
         let (layout, repair, hints) = (LayoutMetrics::new(at), RepairMetrics::new(at), HintMetrics::new(at));
         let (scrub, collect, lists) = (ScrubMetrics::new(at), CollectMetrics::new(at), ListMetrics::new(at));
         let (snapshots, store) = (SnapshotMetrics::new(at), StoreMetrics::new(at));
+        let indexes = indexes::IndexMetrics::new(at);
         let upkeep = upkeep::UpkeepMetrics::new(at);
         let (relay, staleness) = (relay::RelayMetrics::new(at), staleness::StalenessMetrics::new(at));
         Self {
@@ -172,6 +175,7 @@ impl Metrics {
             collect,
             snapshots,
             store,
+            indexes,
             upkeep,
             relay,
             staleness,

@@ -98,7 +98,7 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     chain.check_successor(next)?;
     let newest = chain.newest();
     if complete {
-        let again = *next.spec() == successor(newest);
+        let again = *next.spec() == successor(newest) && next.indexes() == newest.indexes();
         return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
     }
     let unfinished = newest.version();
@@ -265,7 +265,7 @@ impl ChainView<'_> {
             ..newest.spec().clone()
         };
         spec.buckets.iter_mut().for_each(|(name, settings)| *settings = with_n_of(settings, read.settings(name)));
-        read.with_spec(spec)
+        read.with_spec(spec)?.with_indexes_of(newest)
     }
 }
 
@@ -279,9 +279,10 @@ pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
     Ok(chain.newest().with_spec(successor(chain.newest()))?)
 }
 
-/// Returns whether `next` changes buckets, but no member or owner list.
+/// Returns whether `next` changes buckets or their indexes, but no member or owner list.
 fn is_bucket_change(layout: &Layout, next: &Layout) -> bool {
-    next.spec().buckets != layout.spec().buckets && next.members() == layout.members() && has_same_owners(layout, next)
+    let differs = next.spec().buckets != layout.spec().buckets || next.indexes() != layout.indexes();
+    differs && next.members() == layout.members() && has_same_owners(layout, next)
 }
 
 /// Returns whether `next` carries on the change of `layout` instead of replacing it.
@@ -308,7 +309,7 @@ fn with_n_of(settings: &BucketSettings, before: &BucketSettings) -> BucketSettin
 }
 
 /// Returns the content of `newest` as the next version.
-fn successor(newest: &Layout) -> LayoutSpec {
+pub(super) fn successor(newest: &Layout) -> LayoutSpec {
     LayoutSpec {
         version: newest.version() + 1,
         parent: newest.hash(),

@@ -11,8 +11,10 @@ use super::fleet::{FleetState, LossMark};
 use super::layout::{MEMBERS_MAX, TEXT_MAX};
 use super::trailer::Trailer;
 use super::{
-    BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release, Role,
+    BucketSettings, Grid, Index, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release,
+    Role,
 };
+use crate::protocol::index::{IndexId, IndexScope, IndexSpec, MAX_PER_CLUSTER, check_name};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId, Wall};
 
 const FORMAT: u8 = 1;
@@ -23,7 +25,8 @@ const FORMAT_WITH_KINDS: u8 = 2;
 const FORMAT_WITH_TRANSACTIONS: u8 = 3;
 /// The same encoding, for a layout with a bucket that has only listed regions, or left a region while it was empty.
 const FORMAT_WITH_EXCLUSIONS: u8 = 4;
-/// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters.
+/// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
+/// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields.
 const FORMAT_WITH_TRAILER: u8 = 5;
 /// As format 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
 const FORMAT_OF_FLEET: u8 = 6;
@@ -75,7 +78,7 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
         put_text(&mut out, bucket.as_str());
         put_settings(&mut out, settings);
     }
-    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet }) = trailer {
+    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet, indexes }) = trailer {
         out.put_u16(*major);
         out.put_u16(*minor);
         put_count(&mut out, non_voters.len());
@@ -85,6 +88,10 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
             out.put_u64(*branch);
             out.put_u32(*losses);
             out.put_u8(mark.code());
+        }
+        if !indexes.is_empty() {
+            put_count(&mut out, indexes.len());
+            indexes.iter().for_each(|index| put_index(&mut out, index));
         }
     }
     out.freeze()
@@ -132,6 +139,18 @@ fn put_replica_counts(out: &mut BytesMut, settings: &BucketSettings) {
         put_text(out, region);
         out.put_u8(*n);
     }
+}
+
+fn put_index(out: &mut BytesMut, Index { bucket, name, id, spec }: &Index) {
+    put_text(out, bucket.as_str());
+    put_text(out, name);
+    out.put_u64(id.0);
+    out.put_u8(match spec.scope {
+        IndexScope::Bucket => 0,
+        IndexScope::Group => 1,
+    });
+    out.put_u8(u8::try_from(spec.fields.len()).unwrap_or(u8::MAX));
+    spec.fields.iter().for_each(|field| put_text(out, field));
 }
 
 fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
@@ -272,7 +291,31 @@ impl<'a> Reader<'a> {
             return Err(LayoutError::Unreadable("non-voters"));
         }
         let fleet = (format == FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
-        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet })
+        let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
+        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, indexes })
+    }
+
+    fn indexes(&mut self) -> Result<Vec<Index>, LayoutError> {
+        let count = self.count(MAX_PER_CLUSTER, "indexes")?;
+        let indexes = (0..count).map(|_| self.index()).collect::<Result<Vec<_>, _>>()?;
+        let is_canonical = count > 0 && indexes.is_sorted_by(|one, other| one.sort_key() < other.sort_key());
+        if is_canonical { Ok(indexes) } else { Err(LayoutError::Unreadable("indexes")) }
+    }
+
+    fn index(&mut self) -> Result<Index, LayoutError> {
+        let bucket =
+            Bucket::new(&self.text("index's bucket")?).map_err(|_| LayoutError::Unreadable("index's bucket"))?;
+        let name = self.text("index's name")?;
+        let id = IndexId(self.u64()?);
+        let scope = match self.u8()? {
+            0 => IndexScope::Bucket,
+            1 => IndexScope::Group,
+            _ => return Err(LayoutError::Unreadable("index's scope")),
+        };
+        let fields = (0..self.u8()?).map(|_| self.text("index's field")).collect::<Result<_, _>>()?;
+        let spec = IndexSpec { fields, scope };
+        check_name(&name).and_then(|()| spec.check()).map_err(|error| LayoutError::Unsound(error.to_string()))?;
+        Ok(Index { bucket, name, id, spec })
     }
 
     fn fleet(&mut self) -> Result<FleetState, LayoutError> {

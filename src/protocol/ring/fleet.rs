@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::change::{self, SuccessorError};
 use super::trailer::Trailer;
-use super::{Chain, ChainView, Layout, LayoutError, Release, feed, operations, planner, risk};
+use super::{Chain, ChainView, Layout, LayoutError, feed, operations, planner, risk};
 use crate::protocol::types::{ClusterId, StoreId, Wall};
 
 pub(crate) mod rules;
@@ -118,7 +118,7 @@ impl Layout {
     /// Turns layout 1 into that of a fleet.
     pub(super) fn into_fleet(self, founded_at: Wall) -> Result<Self, LayoutError> {
         let fleet = Some(FleetState { founded_at, branch: 0, losses: 0, mark: LossMark::Open });
-        let trailer = Trailer { lowest_release: Release::TRAILERS, non_voters: BTreeSet::new(), fleet };
+        let trailer = Trailer { fleet, ..Trailer::new() };
         Self::with_trailer(self.spec().clone(), Some(trailer))
     }
 

@@ -19,6 +19,7 @@
 //! | [`operations`], [`buckets`] | turn operator requests into layouts |
 //! | `bucket_id` | the encodings of a bucket's ID and generation |
 //! | `trailer` | the lowest release of the members, and those that do not vote yet |
+//! | `indexes` | the definitions of secondary indexes |
 //! | [`auto`] | changes that need no operator |
 //! | `fleet` | the removals, loss marks and branches of an in-memory fleet |
 //!
@@ -46,6 +47,7 @@ mod grid;
 pub(crate) mod grouping;
 pub(crate) mod hold;
 pub(crate) mod holders;
+mod indexes;
 mod kind;
 mod labels;
 mod layout;
@@ -70,6 +72,7 @@ pub mod validation;
 pub use chain::{Chain, ChainError};
 pub(crate) use feed::{FeedId, drops_majority};
 pub use grid::{Grid, InvalidGrid};
+pub(crate) use indexes::Index;
 pub(crate) use kind::BucketKind;
 pub use layout::{
     BucketSettings, DEFAULT_N, DEFAULT_REPLICAS_MAX, Layout, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex,

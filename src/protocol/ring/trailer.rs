@@ -1,7 +1,7 @@
-//! The lowest release that all members run, and the members that do not vote yet.
+//! The lowest release that all members run, the members that do not vote yet, and the secondary indexes.
 //!
-//! Both follow the [`LayoutSpec`] in format version 5. Provided that every member can read it, a cluster starts it when it
-//! is bootstrapped on disks, when it admits a node, or at an operator's request. All later layouts inherit it.
+//! They follow the [`LayoutSpec`] in format version 5. Provided that every member can read it, a cluster starts it when it
+//! is bootstrapped on disks, when it admits a node or creates an index, or at an operator's request. All later layouts inherit it.
 //!
 //! Without a trailer, a joiner votes from its second layout on. An abort must then remove joiners that are unreachable,
 //! or they could cost the voters their majority. With one, a joiner votes only once its partitions are complete. An abort
@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::fleet::FleetState;
-use super::{ChainView, Layout, LayoutError, LayoutSpec, Member, Release, change};
+use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release, change};
 use crate::protocol::types::StoreId;
 
 /// The part of a layout that is not in its [`LayoutSpec`].
@@ -21,6 +21,14 @@ pub(super) struct Trailer {
     /// The members that have not finished joining.
     pub(super) non_voters: BTreeSet<StoreId>,
     pub(super) fleet: Option<FleetState>,
+    pub(super) indexes: Vec<Index>,
+}
+
+impl Trailer {
+    /// Returns the trailer with which a cluster starts format version 5. Every member votes.
+    pub(super) const fn new() -> Self {
+        Self { lowest_release: Release::TRAILERS, non_voters: BTreeSet::new(), fleet: None, indexes: Vec::new() }
+    }
 }
 
 impl Layout {
@@ -46,14 +54,17 @@ impl Layout {
 
     /// Builds a layout that derives from this one, and inherits its trailer.
     pub(crate) fn with_spec(&self, spec: LayoutSpec) -> Result<Self, LayoutError> {
-        let trailer = self.trailer().map(|own| Trailer { non_voters: self.non_voters_among(&spec).collect(), ..*own });
+        let trailer = self.trailer().map(|own| Trailer {
+            non_voters: self.non_voters_among(&spec).collect(),
+            indexes: self.indexes_for(&spec),
+            ..*own
+        });
         Self::with_trailer(spec, trailer)
     }
 
     /// Converts a layout without a trailer to format version 5. Every member votes.
     pub(super) fn into_format_5(self) -> Result<Self, LayoutError> {
-        let trailer = Trailer { lowest_release: Release::TRAILERS, non_voters: BTreeSet::new(), fleet: None };
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        Self::with_trailer(self.spec().clone(), Some(Trailer::new()))
     }
 
     /// Returns this layout with a vote for the members that own partitions in `complete`.
@@ -82,7 +93,7 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
     let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
     let non_voters = newest.non_voters_among(next.spec()).collect();
-    let trailer = Trailer { lowest_release, non_voters, fleet: next.fleet() };
+    let trailer = Trailer { lowest_release, non_voters, fleet: next.fleet(), indexes: newest.indexes_for(next.spec()) };
     let next = Layout::with_trailer(next.spec().clone(), Some(trailer))?;
     if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
 }

@@ -7,6 +7,7 @@ mod compat;
 pub(crate) mod entry;
 pub(crate) mod escape;
 mod id;
+mod index_query;
 pub(crate) mod json;
 mod key;
 pub(crate) mod lock;
@@ -23,11 +24,13 @@ mod trace;
 pub(crate) mod version;
 
 pub use id::{ActorId, ClusterId, Digest, Incarnation, NodeId, OwnershipId, PartitionId, StoreId};
+pub use index_query::IndexQuery;
 pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LEN, ObjectId, Token};
 #[cfg(feature = "http")]
 pub(crate) use nearest::closest;
 pub use nearest::nearest;
 pub use range::ListRange;
+pub(crate) use range::prefix_end;
 pub use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};

@@ -5,10 +5,18 @@
 
 use bytes::Bytes;
 
+use super::IndexQuery;
+
 /// Follows `0xFF` in a reversed key, to stand for a zero byte or for the key's end. The end sorts last, because a
 /// shorter key comes after its extensions.
 const ZERO: u8 = 0;
 const END: u8 = 1;
+
+/// Returns the smallest key above all that start with `prefix`, if there is one.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
+}
 
 /// The bounds and the direction of a listing. The default is every key, in ascending byte order.
 ///
@@ -22,6 +30,8 @@ pub struct ListRange {
     pub end: Option<Bytes>,
     /// Whether the highest key comes first.
     pub reverse: bool,
+    /// The query of a secondary index, which selects and orders the keys in place of `start` and `end`.
+    pub index: Option<Box<IndexQuery>>,
 }
 
 impl ListRange {
@@ -41,6 +51,17 @@ impl ListRange {
     #[must_use]
     pub fn reversed(self) -> Self {
         Self { reverse: true, ..self }
+    }
+
+    /// Lists the rows of a secondary index, ordered by its fields and then by key.
+    #[must_use]
+    pub fn with_index(self, query: IndexQuery) -> Self {
+        Self { index: Some(Box::new(query)), ..self }
+    }
+
+    /// Returns the range of the keys that start with `prefix`.
+    pub(crate) fn of_prefix(prefix: &[u8]) -> Self {
+        Self { start: Bytes::copy_from_slice(prefix), end: prefix_end(prefix).map(Bytes::from), ..Self::default() }
     }
 
     /// Returns whether this is the default, which releases before 0.5.0 can list too.

@@ -44,6 +44,9 @@ pub(super) struct CompactKey<'a> {
     /// The context with which a write replaces those values.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<&'a ContextToken>,
+    /// With `index`: the value of each indexed field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    term: Option<&'a [serde_json::Value]>,
 }
 
 /// A value in a compact list.
@@ -89,7 +92,7 @@ impl<'a> CompactPage<'a> {
 }
 
 impl<'a> From<&'a RangeKey> for CompactKey<'a> {
-    fn from(RangeKey { view, context }: &'a RangeKey) -> Self {
+    fn from(RangeKey { view, context, term }: &'a RangeKey) -> Self {
         let key = as_text(view.key.as_bytes());
         Self {
             key,
@@ -97,6 +100,7 @@ impl<'a> From<&'a RangeKey> for CompactKey<'a> {
             etag: &view.etag,
             values: view.values.as_ref().map(|siblings| siblings.iter().filter_map(CompactValue::of).collect()),
             context: context.as_ref(),
+            term: term.as_deref(),
         }
     }
 }

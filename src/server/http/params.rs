@@ -209,6 +209,7 @@ impl<'a> Query<'a> {
 
     pub(super) fn list_range(&self) -> Result<ListRange, Problem> {
         let range = ListRange {
+            index: None,
             start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
             end: self.key_bytes("end", "end_b64")?,
             reverse: self.boolean("reverse")?.unwrap_or(false),

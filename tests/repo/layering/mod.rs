@@ -16,7 +16,7 @@ use source::{PathUse, has_prefix, module_of, paths, sources, test_code, test_fil
 const FOLDERS: [(&str, &[&str]); 11] = [
     (
         "protocol",
-        &["types", "causality", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"],
+        &["types", "causality", "index", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"],
     ),
     ("platform", &["security", "env", "metrics", "request", "storage", "transport"]),
     ("datatypes", &["btree", "redis", "atomic", "transactions"]),
@@ -56,6 +56,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
 const PROTOCOL_IMPORTS: &[(&str, &[&str])] = &[
     ("protocol::pacing", &["types"]),
     ("protocol::snapshot", &["types"]),
+    ("protocol::ring", &["types", "causality", "index"]),
     ("protocol", &["types", "causality"]),
     ("platform::security", &["types", "pacing"]),
     ("datatypes", &["types", "causality"]),

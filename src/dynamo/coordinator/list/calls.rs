@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::serve::scan_local_keys;
+use super::serve::{ScanOptions, scan_local_keys};
 use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
@@ -16,6 +16,7 @@ use crate::platform::transport::messages::lists::{
 };
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::causality::decode_object;
+use crate::protocol::index::IndexId;
 use crate::protocol::quorum::NoVote;
 use crate::protocol::quorum::list::KeyRangeReply;
 use crate::protocol::ring::validation::RequestLayouts;
@@ -54,12 +55,11 @@ impl CallLimit {
 pub(super) struct ListCall {
     coordinator: Coordinator,
     snapshot: Arc<LayoutSnapshot>,
-    range: ListRange,
+    scan: ScanOptions,
     /// Whether the page returns the values, which then count against its size.
     values: bool,
     trace: Option<TraceId>,
     limit: CallLimit,
-    savings: ListSavings,
 }
 
 impl ListCall {
@@ -73,16 +73,21 @@ impl ListCall {
         Self {
             coordinator: coordinator.clone(),
             snapshot,
-            range: range.clone(),
+            scan: ScanOptions { range: range.clone(), ..ScanOptions::default() },
             values: plan.values,
             trace: plan.trace,
             limit,
-            savings: ListSavings::default(),
         }
     }
 
-    pub(super) fn with_savings(self, savings: ListSavings) -> Self {
-        Self { savings, ..self }
+    pub(super) fn with_savings(mut self, savings: ListSavings) -> Self {
+        self.scan.savings = savings;
+        self
+    }
+
+    pub(super) fn with_index(mut self, index: IndexId) -> Self {
+        self.scan.index = Some(index);
+        self
     }
 
     pub(super) async fn send(self, store: StoreId, list: List, deadline: Mono) -> ListReply {
@@ -117,16 +122,18 @@ impl ListCall {
         let peers = inner.peers.traced(self.trace);
         let read_layout = self.snapshot.read_version();
         inner.metrics.lists.asked.inc();
-        let request = ListInRange { list, range: (&self.range).into(), read_layout, savings: self.savings };
-        let can_save = self.savings != ListSavings::default() && peers.may_support::<ListInRange>(store);
-        let reply = if can_save || !self.range.is_plain() {
+        let ScanOptions { ref range, savings, index } = self.scan;
+        let request = ListInRange { list, range: range.into(), read_layout, savings, index: index.map(|id| id.0) };
+        let is_plain = range.is_plain() && index.is_none();
+        let can_save = savings != ListSavings::default() && peers.may_support::<ListInRange>(store);
+        let reply = if can_save || !is_plain {
             peers.send(store, &request, budget).await
         } else {
             Err(ExtensionError::Unsupported)
         };
         let body = match reply {
             Ok(reply) => reply.tell,
-            Err(ExtensionError::Unsupported) if self.range.is_plain() => {
+            Err(ExtensionError::Unsupported) if is_plain => {
                 let reply = peers.call(store, RequestBody::List(request.list), read_layout, budget).await;
                 reply.map_err(|error| classify_call_error(&error))?.tell
             }
@@ -151,7 +158,7 @@ impl ListCall {
         let current = inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
         let counted = [self.snapshot.read_version()];
         let named = RequestLayouts { sender: inner.me, newest: current.newest().version(), counted: &counted };
-        let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.range, self.savings, budget).await;
+        let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.scan, budget).await;
         listed.map_err(|refused| match refused.tell {
             Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
             _ => NoVote::Failed,
@@ -163,7 +170,7 @@ impl ListCall {
         let ListedKey { key, digest, siblings, expired, record } = reply;
         let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
         let object = record.map(decode_object).transpose().ok()?;
-        let is_well_formed = object.is_some() || !wants_object || self.savings.omits_expired && siblings == 0;
+        let is_well_formed = object.is_some() || !wants_object || self.scan.savings.omits_expired && siblings == 0;
         let digest = Digest::from_slice(&digest)?;
         is_well_formed.then_some((key, FoundKey { digest, siblings, expired, object, bytes }))
     }

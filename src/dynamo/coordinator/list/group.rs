@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::calls::{CallLimit, ListCall};
 use super::page_digest::PageDigest;
-use super::{FoundKey, ListPlan, ListRules};
+use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
@@ -30,7 +30,7 @@ const SCAN_BATCH: (usize, usize) = (256, 4096);
 const SPARE_DEAD_KEYS: u32 = 64;
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(5);
 
-/// A page of a group's keys, by position.
+/// A page of a group's keys or of an index's candidate rows, by position.
 #[derive(Debug)]
 pub(crate) struct GroupPage {
     /// A key without an entry needs a read of its own, which may find it deleted.
@@ -203,11 +203,7 @@ impl<'a> GroupRead<'a> {
             // The replica that sends objects has left out an expired one, which therefore has no lock or promise.
             None if found.siblings == 0 => self.located.route.live.len() > 1,
             None => self.needs_objects(),
-            // Equal replies show that a proposal is chosen only if they are from the only live layout.
-            Some(object) if self.is_linearizable => {
-                object.is_locked() || object.has_promise() || self.located.route.live.len() > 1
-            }
-            Some(_) => false,
+            Some(object) => self.is_linearizable && !is_chosen(object, &self.located.snapshot),
         };
         if !is_agreed || needs_read {
             return Some(None);

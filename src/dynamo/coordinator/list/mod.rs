@@ -12,9 +12,11 @@
 //! Limits: [`MAX_CONCURRENT_PAGES`] (then 503 `overloaded`), and the caller's key and byte limits per page. Each
 //! replica's share of a page is proportional to the partitions requested from it.
 
+mod assignment;
 mod calls;
 mod group;
 mod page_digest;
+mod query;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +26,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(super) use self::assignment::RecentAssignments;
 use self::calls::{CallLimit, FAILOVER_TIME, ListCall, ListReply};
 pub(crate) use self::group::{GroupPage, GroupRead};
+pub(crate) use self::query::IndexRead;
+pub(super) use self::serve::ScanOptions;
 use super::pending::Pending;
 use super::route::Routes;
 use super::state::{Coordinator, Inner, time_left};
@@ -245,6 +250,12 @@ impl FoundKey {
     }
 }
 
+/// Returns whether equal copies of a linearizable key in a majority show its current value. They must be from the only
+/// live layout, and a lock may stand for a committed write.
+fn is_chosen(object: &Object, snapshot: &LayoutSnapshot) -> bool {
+    !object.is_locked() && !object.has_promise() && snapshot.chain.live().len() == 1
+}
+
 /// Guard that counts one page against the concurrent page limit.
 struct PageSlot(Arc<Inner>);
 
@@ -291,15 +302,7 @@ impl Coordinator {
         let mut again = 0;
         let mut limit = CallLimit::Failover;
         loop {
-            let Some((snapshot, routes)) = self.routes() else {
-                let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
-                return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
-            };
-            if !snapshot.is_member() {
-                let detail =
-                    format!("this node was removed from the cluster by layout {}", snapshot.newest().version());
-                return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
-            }
+            let (snapshot, routes) = self.member_routes()?;
             let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
             let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline, limit).await?;
             let left = time_left(deadline, self.inner.env.clock.now());

@@ -8,13 +8,22 @@ use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS, page_digest};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
-use crate::dynamo::replica::{Listing, LocalListQuery, RangeQuery, ReplicaError};
+use crate::dynamo::replica::{Listing, LocalIndexes, LocalListQuery, RangeQuery, ReplicaError};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
 use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody};
+use crate::protocol::index::IndexId;
 use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
 use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
+
+/// The options of a listing that the released [`List`] message lacks.
+#[derive(Clone, Default)]
+pub(in crate::dynamo::coordinator) struct ScanOptions {
+    pub(super) range: ListRange,
+    pub(super) savings: ListSavings,
+    pub(super) index: Option<IndexId>,
+}
 
 impl Coordinator {
     /// Registers the handler for listings with bounds or in reverse.
@@ -27,12 +36,11 @@ impl Coordinator {
         snapshot: &LayoutSnapshot,
         named: RequestLayouts<'_>,
         request: &List,
-        range: &ListRange,
-        savings: ListSavings,
+        scan: &ScanOptions,
         budget: Duration,
     ) -> Reply {
         self.inner.metrics.lists.served.inc();
-        match scan_local_keys(self, snapshot, named, request, range, savings, budget).await {
+        match scan_local_keys(self, snapshot, named, request, scan, budget).await {
             Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
             Err(refused) => refused,
         }
@@ -47,7 +55,8 @@ async fn serve_range(coordinator: Coordinator, caller: Caller, request: ListInRa
     };
     let counted = [request.read_layout];
     let named = RequestLayouts { sender: caller.hello.store, newest: caller.newest_layout, counted: &counted };
-    coordinator.serve_list(&snapshot, named, &request.list, &request.range.into(), request.savings, caller.budget).await
+    let scan = ScanOptions { range: request.range.into(), savings: request.savings, index: request.index.map(IndexId) };
+    coordinator.serve_list(&snapshot, named, &request.list, &scan, caller.budget).await
 }
 
 /// Validates a list request and scans the local store. The error is the refusal to send.
@@ -56,25 +65,33 @@ pub(super) async fn scan_local_keys(
     snapshot: &LayoutSnapshot,
     named: RequestLayouts<'_>,
     request: &List,
-    range: &ListRange,
-    savings: ListSavings,
+    scan: &ScanOptions,
     budget: Duration,
 ) -> Result<ListKeysReply, Reply> {
+    let ScanOptions { ref range, savings, index } = *scan;
     let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
     let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
     let layout = snapshot.newest();
-    let (grid, generation) = (layout.grid(), layout.settings(&bucket).generation);
+    let grid = layout.grid();
+    let settings = layout.settings(&bucket);
+    let generation = settings.generation;
     if request.generation != generation {
         let detail = format!("bucket generation mismatch: this node has generation {generation}");
         return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
     }
     let (mut partitions, mut unlisted) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+    let me = snapshot.agreed_layout(named).and_then(|layout| layout.member_by_store(snapshot.me));
     for &partition in &request.partitions {
         if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
             return Err(malformed(format!(
                 "partitions must be below {} and in ascending order, got {partition}",
                 grid.q()
             )));
+        }
+        // This is the usual case of `validate_read`, without its lookups for each partition.
+        if me.is_some_and(|me| layout.owns(me, PartitionId(partition), settings)) {
+            partitions.push(PartitionId(partition));
+            continue;
         }
         match snapshot.validate_read(named, PartitionId(partition), &bucket) {
             Ok(_) => partitions.push(PartitionId(partition)),
@@ -89,7 +106,7 @@ pub(super) async fn scan_local_keys(
             },
         }
     }
-    let kind = Some(layout.settings(&bucket).kind());
+    let kind = Some(settings.kind());
     let query = LocalListQuery {
         bucket,
         generation,
@@ -110,14 +127,17 @@ pub(super) async fn scan_local_keys(
         let under = |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
         read.extend(partitions.iter().map(under));
     }
-    let listing = replica.list_range(&partitions, &wanted, deadline).await;
+    let listing = match index {
+        None => replica.list_range(&partitions, &wanted, deadline).await,
+        Some(index) => Box::pin(LocalIndexes(replica).list(index, &partitions, &wanted, deadline)).await,
+    };
     let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
     // Check ownership again: data removed during the scan would be missing from the listing.
     let current_layouts = coordinator.inner.layout_manager.snapshot();
     let counts = |at: &PartitionId| {
-        let owned = current_layouts
-            .as_ref()
-            .is_some_and(|current_layouts| current_layouts.validate_read(named, *at, &wanted.bucket).is_ok());
+        let owned = current_layouts.as_deref().is_some_and(|current| {
+            std::ptr::eq(current, snapshot) || current.validate_read(named, *at, &wanted.bucket).is_ok()
+        });
         owned && replica.counts_toward_quorum(*at)
     };
     let gone = partitions.iter().filter(|at| !counts(at));

@@ -12,18 +12,18 @@ use futures_util::future::join_all;
 
 pub(crate) use self::forwarded::{counted_message, explain_json};
 use self::validation::{malformed, refusal_reply, replica_error_reply};
+use super::list::ScanOptions;
 use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::Service;
 use crate::dynamo::repair::{execute_gc_step, handle_snapshot_request};
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::lists::ListSavings;
 use crate::platform::transport::messages::{
     MAX_WRITES_PER_REQUEST, RefusalCode, Reply, ReplyBody, Request, RequestBody, WriteBatchReply, WriteOutcome,
 };
 use crate::protocol::ring::validation::RequestLayouts;
-use crate::protocol::types::{ListRange, TraceId};
+use crate::protocol::types::TraceId;
 
 /// The handler for data RPCs from peers.
 #[derive(Clone, Debug)]
@@ -116,7 +116,7 @@ impl Coordinator {
                 Reply::new(ReplyBody::Snapshot(handle_snapshot_request(env, replica, layout_manager, request).await))
             }
             Some(RequestBody::List(request)) => {
-                self.serve_list(snapshot, named, &request, &ListRange::default(), ListSavings::default(), budget).await
+                self.serve_list(snapshot, named, &request, &ScanOptions::default(), budget).await
             }
             Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(sender, read, budget, trace).await,
             Some(RequestBody::HandedWrite(write)) => {

@@ -6,10 +6,11 @@
 //!
 //! An offset counts the keys and values of all earlier records. A crash can leave a range of offsets unused.
 
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Bound::{Excluded, Included};
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::dynamo::replica::scan::end_of;
 use crate::platform::storage::{CHANGE_LOGS, Keyspace, Storage, StorageError};
 use crate::platform::transport::messages::changes::{LogEntry, LogPosition};
 use crate::protocol::ring::FeedId;
@@ -37,7 +38,7 @@ fn malformed() -> StorageError {
 /// Returns the feeds that have a stored log.
 pub(super) fn stored_feeds(storage: &dyn Storage) -> Result<Vec<FeedId>, StorageError> {
     let (mut feeds, mut from) = (Vec::new(), CHANGE_LOGS.to_vec());
-    while let Some(entry) = storage.scan(Keyspace::Meta, Included(&from), Unbounded).next() {
+    while let Some(entry) = storage.scan(Keyspace::Meta, Included(&from), Excluded(&end_of(CHANGE_LOGS))).next() {
         let (feed, _) = parse_key(&entry?.0)?;
         feeds.push(feed);
         from = key_of(feed, u64::MAX);

@@ -108,7 +108,8 @@ impl Run {
         let is_empty = |keyspace| shard.storage.scan(keyspace, Included(&self.first), Included(last)).next().is_none();
         last.starts_with(generation_prefix(&self.first))
             && !bucket_name_of(last).is_some_and(is_watched)
-            && self.checked == CheckedState::of(shard, self.partition)
+            && !shard.indexes.load().covers(last)
+&& self.checked == CheckedState::of(shard, self.partition)
             && !shard.health.is_damaged(self.partition)
             && shard.census.is_counted(self.partition)
             // A copy of the store could have the files without the commit that follows them, or the reverse.

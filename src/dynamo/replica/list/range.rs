@@ -3,10 +3,9 @@
 use bytes::Bytes;
 
 use super::{LocalListEntry, LocalListQuery};
-use crate::dynamo::replica::class::prefix_end;
 use crate::platform::transport::messages::lists::ListSavings;
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::ListRange;
+use crate::protocol::types::{ListRange, prefix_end};
 
 /// A query with bounds and a direction.
 #[derive(Clone)]

@@ -123,7 +123,7 @@ impl From<&ListRange> for WireRange {
 
 impl From<WireRange> for ListRange {
     fn from(WireRange { start, end, reverse }: WireRange) -> Self {
-        Self { start, end, reverse }
+        Self { start, end, reverse, index: None }
     }
 }
 
@@ -153,6 +153,9 @@ pub(crate) struct ListInRange {
     pub(crate) read_layout: u64,
     #[prost(message, required, tag = "4")]
     pub(crate) savings: ListSavings,
+    /// The secondary index whose entries take the place of keys in the range. A cluster with one has no older releases.
+    #[prost(fixed64, optional, tag = "5")]
+    pub(crate) index: Option<u64>,
 }
 
 impl Extension for ListInRange {

@@ -196,8 +196,7 @@ impl<K: Keys> ListCore<K> {
         }
     }
 
-    /// Builds a stream's next request. It is sized to the stream's share of the remaining page plus a margin, because a
-    /// few extra keys cost less than another round trip.
+    /// Builds a stream's next request.
     fn next_request(&mut self, index: usize) -> KeyRangeRequest {
         let stream = &mut self.streams[index];
         stream.in_flight = true;
@@ -207,15 +206,14 @@ impl<K: Keys> ListCore<K> {
             0 => keys,
             skipped => keys.max(skipped.saturating_mul(2).clamp(SCAN_BATCH.0, SCAN_BATCH.1)),
         };
-        let share = |total: usize| total.saturating_mul(stream.partitions.len()) / self.partitions;
-        let likely = share(keys);
+        let (keys, bytes) = reply_limits(keys, bytes, stream.partitions.len(), self.partitions);
         KeyRangeRequest {
             stream: index,
             store: stream.store,
             partitions: stream.partitions.clone(),
             after: self.merge.complete_up_to(index).cloned().unwrap_or_default(),
-            keys: keys.min(likely + 3 * likely.isqrt() + 8),
-            bytes: bytes.min(share(bytes).saturating_mul(2).max(MIN_REPLY_BYTES)),
+            keys,
+            bytes,
         }
     }
 
@@ -292,6 +290,14 @@ impl<K: Keys> ListCore<K> {
         keys.retain(|(key, _)| !self.cover.is_gap(self.rules.partition_of(key)));
         ListPage { keys, upto, gaps: self.cover.gaps() }
     }
+}
+
+/// Returns the keys and bytes to request from a replica that lists `own` of `all` partitions. They are its share plus a
+/// margin, because a few extra keys cost less than another round trip.
+pub(crate) fn reply_limits(keys: usize, bytes: usize, own: usize, all: usize) -> (usize, usize) {
+    let share = |total: usize| total.saturating_mul(own) / all;
+    let likely = share(keys);
+    (keys.min(likely + 3 * likely.isqrt() + 8), bytes.min(share(bytes).saturating_mul(2).max(MIN_REPLY_BYTES)))
 }
 
 fn nonzero_count(partitions: u32) -> usize {

@@ -16,6 +16,7 @@ mod merge;
 mod tests;
 
 pub(crate) use agreement::compare;
+pub(crate) use core::reply_limits;
 pub use core::{KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
 pub use cover::{Cover, Gap};
 pub use merge::{Merge, MergeStep};

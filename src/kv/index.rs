@@ -1,0 +1,145 @@
+//! Secondary indexes: their management, and the parts of a query that nodes and the mock share.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Error, ErrorCode, IndexQuery, ListCursor, ListOptions, ListRange, RangeKey};
+use crate::platform::env::BoxFuture;
+use crate::protocol::index::{IndexError, IndexScope, IndexSpec, MAX_ENTRY_BYTES, QueryBounds, check_name};
+use crate::protocol::ring::Index;
+use crate::protocol::types::Bucket;
+
+/// The management of secondary indexes, from [`Kv::as_indexes`](super::Kv::as_indexes). A query is a listing; see
+/// [`ListRange::with_index`].
+pub trait IndexKv: Send + Sync {
+    /// Creates an index, and returns before it is built. Returns `false` if the same index exists already, and fails if
+    /// another one has its name.
+    fn create_index(
+        &self,
+        bucket: Bucket,
+        name: String,
+        spec: IndexSpec,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<bool, Error>>;
+
+    /// Returns a bucket's indexes in the order of their names, with each member's progress.
+    fn indexes(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<Vec<IndexStatus>, Error>>;
+
+    /// Removes an index. Fails with [`ErrorCode::NotKnown`] if there is none of that name.
+    fn drop_index(&self, bucket: Bucket, name: String, timeout: Duration) -> BoxFuture<'_, Result<(), Error>>;
+}
+
+/// An index, and the progress of its build.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct IndexStatus {
+    /// The index's name.
+    pub name: String,
+    /// The indexed fields, as JSON Pointers.
+    pub fields: Vec<String>,
+    /// The keys that one query covers.
+    pub scope: IndexScope,
+    /// Whether enough reachable replicas have built the index for a query at the bucket's `r`.
+    pub ready: bool,
+    /// The progress on each member.
+    pub members: Vec<IndexProgress>,
+}
+
+/// The progress of an index on one member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct IndexProgress {
+    /// The member's name.
+    pub node: String,
+    /// The state of the build.
+    pub state: BuildState,
+    /// The share of partitions that the build has passed, from 0 to 100.
+    pub percent: u32,
+    /// Values that were not JSON or lacked a field, among those that the member has built or written since it started.
+    pub not_indexed: u64,
+}
+
+/// The state of an index on one member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BuildState {
+    /// The member has not yet indexed all its values, and takes no part in queries.
+    Building,
+    /// The member answers queries.
+    Built,
+    /// The member did not report its progress.
+    Unreachable,
+}
+
+impl From<IndexError> for Error {
+    fn from(error: IndexError) -> Self {
+        Self::refused(ErrorCode::BadParameter, error.to_string())
+    }
+}
+
+pub(crate) fn unknown_index_error(bucket: &Bucket, name: &str) -> Error {
+    check_name(name).map_or_else(Error::from, |()| {
+        let detail = format!("bucket {bucket} has no index {name}; see `quorate index list {bucket}`");
+        Error::refused(ErrorCode::NotKnown, detail)
+    })
+}
+
+/// A validated request for one page of an index.
+pub(crate) struct PageQuery<'a> {
+    pub(crate) index: &'a Index,
+    pub(crate) bounds: QueryBounds,
+    /// The position after which the page starts.
+    pub(crate) after: Bytes,
+    /// The index and conditions to which a cursor is bound.
+    cursor_scope: Vec<u8>,
+    returns_values: bool,
+}
+
+impl<'a> PageQuery<'a> {
+    /// `query` is that of `range`, and `delimiter` is the bucket's `group_by`.
+    pub(crate) fn new(
+        index: &'a Index,
+        delimiter: Option<u8>,
+        query: &IndexQuery,
+        range: &ListRange,
+        options: &ListOptions,
+    ) -> Result<Self, Error> {
+        options.check()?;
+        if !range.start.is_empty() || range.end.is_some() {
+            return Err(IndexError::KeyBounds.into());
+        }
+        let bounds = QueryBounds::new(&index.spec, delimiter, query, &options.prefix, range.reverse)?;
+        let ListRange { start, end, .. } = &bounds.entries;
+        let end = end.as_deref().unwrap_or_default();
+        let cursor_scope =
+            [&index.id.0.to_be_bytes()[..], &[range.reverse.into()], start, end, &options.prefix].concat();
+        let entry = options.cursor.as_ref().map(|cursor| cursor.open(&index.bucket, &cursor_scope, MAX_ENTRY_BYTES));
+        let entry = entry.transpose().map_err(|_| {
+            let detail = "this cursor is invalid, is from another query, or predates a purge or a drop of the index; \
+                          repeat the previous page's query, or start again without a cursor";
+            Error::refused(ErrorCode::BadParameter, detail)
+        })?;
+        let after = bounds.entries.position_of(entry.unwrap_or_default());
+        Ok(Self { index, bounds, after, cursor_scope, returns_values: options.values })
+    }
+
+    pub(crate) fn cursor_after(&self, position: Bytes) -> ListCursor {
+        ListCursor::after(&self.index.bucket, &self.cursor_scope, &self.bounds.entries.key_at(position))
+    }
+
+    /// Returns the row at `position`, if one of the key's values matches there.
+    pub(crate) fn row_at(&self, position: &Bytes, mut key: RangeKey) -> Option<RangeKey> {
+        let mut values = key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+        let term = values.find_map(|value| self.bounds.match_at(position, &value.bytes, value.content_type.as_deref()));
+        key.term = Some(term?);
+        if !self.returns_values {
+            key.view.values = None;
+            key.context = None;
+        }
+        Some(key)
+    }
+}

@@ -1,0 +1,107 @@
+//! The definitions of secondary indexes, which a layout keeps in its trailer.
+
+use super::trailer::Trailer;
+use super::{BucketKind, Layout, LayoutError, LayoutSpec, change};
+use crate::protocol::index::{IndexError, IndexId, IndexScope, IndexSpec, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
+use crate::protocol::types::Bucket;
+
+/// A secondary index of a bucket's current generation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Index {
+    pub(crate) bucket: Bucket,
+    pub(crate) name: String,
+    pub(crate) id: IndexId,
+    pub(crate) spec: IndexSpec,
+}
+
+impl Index {
+    pub(super) fn sort_key(&self) -> (&Bucket, &str) {
+        (&self.bucket, &self.name)
+    }
+}
+
+impl BucketKind {
+    /// Refuses caches, and values that can match after a merge although no replica's copy does.
+    pub(crate) const fn check_indexable(self) -> Result<(), IndexError> {
+        match self {
+            Self::Siblings | Self::LastWriteWins | Self::Linearizable => Ok(()),
+            Self::Cache => Err(IndexError::Kind("cache")),
+            Self::Mergeable(data_type) => Err(IndexError::Kind(data_type.name())),
+        }
+    }
+}
+
+impl Layout {
+    /// Returns all indexes, sorted by bucket and name.
+    pub(crate) fn indexes(&self) -> &[Index] {
+        self.trailer().map_or(&[], |trailer| &trailer.indexes)
+    }
+
+    pub(crate) fn indexes_of<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a Index> {
+        self.indexes().iter().filter(move |index| index.bucket == *bucket)
+    }
+
+    pub(crate) fn index(&self, bucket: &Bucket, name: &str) -> Option<&Index> {
+        let all = self.indexes();
+        all.binary_search_by(|index| index.sort_key().cmp(&(bucket, name))).ok().map(|at| &all[at])
+    }
+
+    /// Validates an index that this layout's successor would add. Returns `None` if it exists already.
+    pub(crate) fn new_index(&self, bucket: &Bucket, name: &str, spec: &IndexSpec) -> Result<Option<Index>, IndexError> {
+        check_name(name)?;
+        spec.check()?;
+        match self.index(bucket, name) {
+            Some(existing) if existing.spec == *spec => return Ok(None),
+            Some(existing) => {
+                return Err(IndexError::Differs { name: name.to_owned(), existing: existing.spec.clone() });
+            }
+            None => {}
+        }
+        let settings = self.settings(bucket);
+        settings.kind().check_indexable()?;
+        if spec.scope == IndexScope::Group && settings.delimiter().is_none() {
+            return Err(IndexError::NoGroups);
+        }
+        if self.indexes_of(bucket).count() >= MAX_PER_BUCKET || self.indexes().len() >= MAX_PER_CLUSTER {
+            return Err(IndexError::TooMany);
+        }
+        let id = self.next_index_id(bucket, name);
+        Ok(Some(Index { bucket: bucket.clone(), name: name.to_owned(), id, spec: spec.clone() }))
+    }
+
+    /// Builds the successor with changed indexes, which starts format version 5 if necessary.
+    pub(crate) fn change_indexes(&self, change: impl FnOnce(&mut Vec<Index>)) -> Result<Self, LayoutError> {
+        let mut trailer = self.trailer().cloned().unwrap_or_else(Trailer::new);
+        change(&mut trailer.indexes);
+        trailer.indexes.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+        Self::with_trailer(change::successor(self), Some(trailer))
+    }
+
+    pub(super) fn with_indexes_of(self, other: &Self) -> Result<Self, LayoutError> {
+        if self.indexes() == other.indexes() {
+            return Ok(self);
+        }
+        let trailer =
+            Trailer { indexes: other.indexes().to_vec(), ..self.trailer().cloned().unwrap_or_else(Trailer::new) };
+        Self::with_trailer(self.spec().clone(), Some(trailer))
+    }
+
+    /// Returns the indexes that a layout with `spec` inherits. A deleted bucket loses them, and a purge renews their IDs.
+    pub(super) fn indexes_for(&self, spec: &LayoutSpec) -> Vec<Index> {
+        let inherit = |index: &Index| {
+            let before = self.settings(&index.bucket);
+            let after = spec.buckets.get(&index.bucket).unwrap_or(&spec.default_bucket);
+            let is_deleted = before.is_configured() && !after.is_configured();
+            let is_purged = before.generation != after.generation;
+            let id = if is_purged { self.next_index_id(&index.bucket, &index.name) } else { index.id };
+            (!is_deleted).then(|| Index { id, ..index.clone() })
+        };
+        self.indexes().iter().filter_map(inherit).collect()
+    }
+
+    /// Uses the hash, because layout versions repeat in the branches of a fleet.
+    fn next_index_id(&self, bucket: &Bucket, name: &str) -> IndexId {
+        let hash = blake3::keyed_hash(&self.hash().0, format!("{bucket}/{name}").as_bytes());
+        IndexId(hash.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)))
+    }
+}
