@@ -42,13 +42,13 @@ export class ApiError extends Error {
 
 /**
  * Sends a request and returns its JSON body, or throws an `ApiError`. With `via`, the node forwards the request to that
- * member of a local test cluster.
+ * member of a local test cluster. An array in `query` repeats its parameter.
  */
-export async function request(method, path, { query = {}, headers = {}, body, json, via, timeoutMs = TIMEOUT_MS } = {}) {
+export async function request(method, path, { query = {}, headers = {}, body, json, via, timeoutMs = TIMEOUT_MS, parse = JSON.parse } = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
   const isDirect = Boolean(clientRoot) && path.startsWith('v1/');
   const url = new URL(via ? `nodes/${encodeURIComponent(via)}/${path}` : path, isDirect ? clientRoot : ROOT);
-  url.search = given.map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join('&');
+  url.search = given.flatMap(([name, value]) => [value].flat().map((item) => `${name}=${encodeURIComponent(item)}`)).join('&');
   const token = !isDirect && sessionStorage.getItem(TOKEN);
   let response, text;
   try {
@@ -71,7 +71,7 @@ export async function request(method, path, { query = {}, headers = {}, body, js
       : 'the node did not respond';
     throw new ApiError({ status: 0, title: 'No response', detail, outcome });
   }
-  const document = response.headers.get('Content-Type')?.includes('json') ? JSON.parse(text) : null;
+  const document = response.headers.get('Content-Type')?.includes('json') ? parse(text) : null;
   if (response.ok) return document;
   throw new ApiError({ title: 'Request failed', detail: `HTTP ${response.status}`, ...document, status: response.status });
 }

@@ -8,6 +8,7 @@ import { useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
 import { html, submitting, useState } from '../lib/ui.js';
 import { Card, Empty, Loaded, TextField } from '../parts/basics.js';
+import { queryOf } from '../parts/index-query.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
 import { NewKey } from '../parts/new-key.js';
@@ -59,7 +60,7 @@ function Buckets({ selected, changes }) {
 
 function Bucket({ params, cluster, usage, changes, onChange }) {
   const { bucket, group, start, end, reverse, cursor, prefix: typed, ...selection } = params;
-  const range = { start, end, reverse };
+  const range = params.index ? queryOf(params) : { start, end, reverse };
   const { key } = selection;
   const settings = useResource(() => getBucket(bucket), []);
   const prefix = typed ?? (group && group + (settings.data?.group_by ?? ''));

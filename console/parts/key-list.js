@@ -1,19 +1,23 @@
-// One page of a bucket's keys. The list is never counted or loaded whole, so its size does not matter.
+// One page of a bucket's keys, or of an index's rows. The list is never counted or loaded whole, so its size does not matter.
 
-import { count } from '../lib/format.js';
+import { count, printable } from '../lib/format.js';
+import { queryIndex } from '../lib/indexes.js';
 import { escapeBytes, listKeys } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
 import { html, submitting, useEffect, useState } from '../lib/ui.js';
-import { Checkbox, Empty, Loaded, Notice, Pill, TextField } from './basics.js';
+import { Empty, Loaded, Notice, Pill, TextField } from './basics.js';
+import { Direction, IndexQuery } from './index-query.js';
 
 const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ settings: { bucket, role, backing }, prefix = '', range, cursor, selected, selection, changes }) {
-  const load = () => listKeys(bucket, role, { prefix, ...range, cursor, limit: PAGE_KEYS });
-  const page = useResource(load, [bucket, prefix, range.start, range.end, range.reverse, cursor], { refreshOn: [changes] });
+export function KeyList({ settings, prefix = '', range, cursor, selected, selection, changes }) {
+  const { bucket, role, backing } = settings;
+  const query = { prefix, ...range, cursor, limit: PAGE_KEYS };
+  const load = () => (range.index ? queryIndex(bucket, query) : listKeys(bucket, role, query));
+  const page = useResource(load, [bucket, JSON.stringify(query)], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
   useEffect(() => {
@@ -23,10 +27,11 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', rang
 
   const here = (params) => link('data', { bucket, prefix, ...range, ...params });
   const open = () => typed && (location.hash = here({ prefix: typed, key: typed }));
-  const item = ({ key, key_b64, siblings }) =>
+  const item = ({ key, key_b64, siblings, term }) =>
     html`<li>
       <a href=${here(key ? { cursor, key } : { cursor, key_b64 })} aria-current=${key_b64 === selected}>
         <code>${key ?? escapeBytes(key_b64)}</code>
+        ${term && html`<code class="term">${printable(term)}</code>`}
         ${siblings > 1 && html`<${Pill} tone="warn">${count(siblings, 'sibling')}<//>`}
       </a>
     </li>`;
@@ -34,7 +39,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', rang
     ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
     ${keys.length > 0
       ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
-      : html`<${Empty} title="No keys" />`}
+      : html`<${Empty} title=${next ? 'No keys on this page' : 'No keys'} />`}
     ${(cursor || next) &&
     html`<div class="row spread">
       <span>${cursor && html`<a href=${here(selection)}>First page</a>`}</span>
@@ -44,7 +49,8 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', rang
   return html`<form class="fields" onSubmit=${submitting(open)}>
       <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
-    <${RangeForm} range=${range} />
+    <${IndexQuery} settings=${settings} range=${range} />
+    ${!range.index && html`<${RangeForm} range=${range} />`}
     ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
     ${role === 'cache' &&
     html`<p class="muted">
@@ -65,10 +71,6 @@ function RangeForm({ range }) {
       <${TextField} label="From" value=${start} onValue=${setStart} />
       <${TextField} label="Before" value=${end} onValue=${setEnd} /><button>Apply</button>
     </form>
-    <${Checkbox}
-      label="Highest first"
-      checked=${Boolean(range.reverse)}
-      onValue=${(checked) => setParams({ reverse: checked && 'true', cursor: '' })}
-    />
+    <${Direction} range=${range} />
   </details>`;
 }

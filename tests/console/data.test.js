@@ -45,6 +45,53 @@ describe('the data page', () => {
     }
   });
 
+  test('an index is queried by strings and exact numbers, in both directions and in pages', async (page) => {
+    const id = (number) => 2n ** 63n + BigInt(number);
+    const odd = '<u>a +b"term":[1]';
+    for (let at = 0; at < 52; at += 1) await cluster.put('indexed', `k${at}`, `{"status":"open","id":${id(at)}}`);
+    await cluster.put('indexed', odd, JSON.stringify({ status: odd, id: null }));
+    await cluster.run('index', 'create', 'indexed', 'by-status', '/status', '/id', '--wait');
+    const terms = labelled(page, 'Keys').locator('.term');
+    const expectTerms = async (...expected) => {
+      await see(labelled(page, 'Keys').locator(`li:first-child:nth-last-child(${expected.length})`), expected[0]);
+      assert.deepEqual(await terms.allTextContents(), expected);
+    };
+    const expectOpen = (...numbers) => expectTerms(...numbers.map((number) => `["open",${id(number)}]`));
+
+    await visit(page, { bucket: 'indexed', start: 'z' });
+    await page.getByRole('combobox', { name: 'Index' }).selectOption('by-status');
+    await see(labelled(page, 'State of the index'), /^ready$/);
+    await fill(page, '/status equals', 'open');
+    await click(page, 'Query');
+    await expectOpen(...Array(50).keys());
+    await page.getByRole('link', { name: 'Next page' }).click();
+    await expectOpen(50, 51);
+    await fill(page, '/id from', `${id(1)}`);
+    await fill(page, '/id below', `${id(3)}`);
+    await click(page, 'Query');
+    await labelled(page, 'Highest first').check();
+    await expectOpen(2, 1);
+    await terms.first().click();
+    await page.reload();
+    await see(page.locator('.detail h2'), 'k2');
+    await expectOpen(2, 1);
+    await fill(page, '/status equals', odd);
+    await fill(page, '/id equals', 'null');
+    await click(page, 'Query');
+    await expectTerms(JSON.stringify([odd, null]));
+  });
+
+  test('an index shows its progress, and a query passes over empty pages', async (page) => {
+    const members = [{ node: 'n1', state: 'building', percent: 40 }];
+    const index = { name: 'i', fields: ['/a'], scope: 'bucket', ready: false, members };
+    await page.route(/\/sparse\/indexes/, (route) => route.fulfill({ json: { indexes: [index] } }));
+    await page.route(/\/sparse\/keys/, (route) => route.fulfill({ json: { keys: [], cursor: 'next' } }));
+    await page.route(/cursor=next/, (route) => route.fulfill({ json: { keys: [{ key: 'k', term: [7] }], cursor: null } }));
+    await visit(page, { bucket: 'sparse', index: 'i' });
+    assert.match(await labelled(page, 'State of the index').innerText(), /not ready\s+n1: 40%/);
+    assert.equal(await page.locator('.term').textContent(), '[7]');
+  });
+
   test('the keys of a group are listed between bounds and in reverse', async (page) => {
     await cluster.run('bucket', 'set', 'rooms', 'group_by=/');
     for (const key of ['a/1', 'a/2', 'a/3', 'b/1']) await cluster.put('rooms', key, 'hello');
