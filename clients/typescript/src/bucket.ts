@@ -3,8 +3,10 @@ import { BUCKET, CALL, checked, DESCRIPTION, pick, READ } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, required } from './decode.js';
+import { deleteRange } from './delete-range.js';
 import { ensure } from './ensure.js';
 import { ConditionFailedError } from './errors.js';
+import { dropIndex, ensureIndex, indexes, type IndexStatus } from './indexes.js';
 import { Load } from './load.js';
 import { type Lock, lock, tryLock } from './lock.js';
 import { nearRead } from './near-read.js';
@@ -12,8 +14,11 @@ import type {
   BucketSettings,
   CallOptions,
   DeleteOptions,
+  DeleteRangeOptions,
+  EnsureIndexOptions,
   FeedOptions,
   Key,
+  KeyRange,
   ListOptions,
   LoadOptions,
   LockOptions,
@@ -21,12 +26,14 @@ import type {
   Patch,
   PatchOptions,
   PutOptions,
+  QueryOptions,
   ReadOptions,
   TransactionOperation,
   TransactOptions,
   UpdateOptions,
 } from './options.js';
-import type { ChangePage, Entry, ReadResult, WriteResult } from './results.js';
+import { query } from './query.js';
+import type { ChangePage, Entry, ReadResult, Row, WriteResult } from './results.js';
 import { Floors } from './session.js';
 import { changes, list, watch } from './streams.js';
 import { backoff, sleep } from './time.js';
@@ -53,6 +60,25 @@ export class Bucket<T> {
    */
   ensure(settings: BucketSettings = {}, options: CallOptions = {}): Promise<void> {
     return ensure(this.#core, settings, options);
+  }
+
+  /**
+   * Creates an index on these JSON Pointers if needed, and waits until it is ready.
+   *
+   * `timeoutMs` covers the whole call, and is 600,000 by default.
+   */
+  ensureIndex(name: string, fields: string | readonly string[], options?: EnsureIndexOptions): Promise<IndexStatus> {
+    return ensureIndex(this.#core, name, fields, options ?? {});
+  }
+
+  /** Returns the bucket's indexes in the order of their names, with each member's progress. */
+  indexes(options: CallOptions = {}): Promise<IndexStatus[]> {
+    return indexes(this.#core, options);
+  }
+
+  /** Removes an index. Fails with the code `not_known` if there is none of that name. */
+  dropIndex(name: string, options: CallOptions = {}): Promise<void> {
+    return dropIndex(this.#core, name, options);
   }
 
   /** Reads all siblings of a key. A key without a value is no error. */
@@ -82,6 +108,16 @@ export class Bucket<T> {
   /** Removes the values that `context` covers or, without one, the current values. */
   delete(key: Key, options?: DeleteOptions): Promise<WriteResult> {
     return this.#core.write({ ...options, op: 'delete', key });
+  }
+
+  /** Deletes the keys with a prefix, and returns their number. It is not atomic. */
+  deletePrefix(prefix: Key, options: DeleteRangeOptions = {}): Promise<number> {
+    return deleteRange(this.#core, { prefix }, options);
+  }
+
+  /** Deletes the keys from `start` and below `end`, and returns their number. It is not atomic. */
+  deleteRange(range: KeyRange, options: DeleteRangeOptions = {}): Promise<number> {
+    return deleteRange(this.#core, range, options);
   }
 
   /**
@@ -155,6 +191,11 @@ export class Bucket<T> {
   /** Lists keys like `keys`, with their values and contexts. */
   entries(options: ListOptions = {}): AsyncGenerator<Entry<T>, void> {
     return list(this.#core, options, true);
+  }
+
+  /** Lists the matching rows of an index by term and key, or in reverse. */
+  query(index: string, options: QueryOptions = {}): AsyncGenerator<Row<T>, void> {
+    return query(this.#core, index, options);
   }
 
   /** Yields the key's state now and after each change. It may skip states. */

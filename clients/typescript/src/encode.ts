@@ -36,7 +36,8 @@ export interface Document extends Patch {
 export interface Request {
   method: string;
   path: string;
-  query?: Record<string, string | number | boolean | undefined>;
+  /** An array repeats its parameter. */
+  query?: Record<string, string | string[] | number | boolean | undefined>;
   headers?: Record<string, string | undefined>;
   body?: Uint8Array | string;
   writes?: boolean;

@@ -152,5 +152,8 @@ export class IncompleteListingError extends QuorateError {
   explain?: Explain;
 }
 
+/** An index that was created, but did not become ready in time. Its build continues. */
+export class IndexNotReadyError extends QuorateError {}
+
 /** A lock that may have passed to another client. */
 export class LockLostError extends QuorateError {}

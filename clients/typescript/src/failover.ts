@@ -191,7 +191,8 @@ export class Nodes {
     if (request.waitMs) query.set('wait', formatDuration(request.waitMs));
     if (request.explain) query.set('explain', '1');
     for (const [name, value] of Object.entries(request.query ?? {})) {
-      if (value !== undefined) query.set(name, String(value));
+      if (Array.isArray(value)) for (const item of value) query.append(name, item);
+      else if (value !== undefined) query.set(name, String(value));
     }
     const headers = new Headers({ accept: 'application/vnd.quorate.object+json, application/json' });
     const given = { ...request.headers, authorization: this.#authorization, 'idempotency-key': request.idempotencyKey };
@@ -199,6 +200,8 @@ export class Nodes {
       if (value !== undefined) headers.set(name, toByteString(text.encode(value)));
     }
     const body = request.body as BodyInit | undefined;
-    return [`${endpoint}${request.path}?${query}`, { method: request.method, headers, body, redirect: 'manual' }];
+    // A node does not read `+` as a space.
+    const search = String(query).replaceAll('+', '%20');
+    return [`${endpoint}${request.path}?${search}`, { method: request.method, headers, body, redirect: 'manual' }];
   }
 }

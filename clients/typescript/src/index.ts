@@ -9,6 +9,7 @@ export {
   type ErrorCode,
   type ErrorReason,
   IncompleteListingError,
+  IndexNotReadyError,
   LockLostError,
   NotAppliedError,
   QuorateError,
@@ -18,9 +19,10 @@ export {
 } from './errors.js';
 export type { Explain, ExplainedReplica, ExplainedStep } from './explain.js';
 export type { ClientOptions } from './failover.js';
+export type { IndexProgress, IndexStatus } from './indexes.js';
 export type { Lock } from './lock.js';
 export type { NearCacheStats } from './near-table.js';
 export type * from './options.js';
 export type { CacheProblem, CacheProblemKind } from './problems.js';
-export { type ChangePage, Entry, ReadResult, type Sibling, WriteResult } from './results.js';
+export { type ChangePage, Entry, ReadResult, Row, type Sibling, WriteResult } from './results.js';
 export type { Transaction } from './transaction.js';

@@ -118,6 +118,12 @@ export class Table {
     return this.#drop(name);
   }
 
+  removeBucket(bucket: string): void {
+    for (const name of [...this.#entries.keys(), ...this.#fetches.keys()]) {
+      if (name.startsWith(`${bucket}/`)) this.remove(name);
+    }
+  }
+
   removeIfDifferent(name: string, etag: string | undefined): void {
     if (this.#entries.get(name)?.result.etag !== etag) this.#drop(name);
   }

@@ -93,6 +93,32 @@ export interface ListOptions extends CallOptions, Explainable {
   limit?: number;
 }
 
+/** The value of an indexed field. */
+export type Scalar = string | number | bigint | boolean | null;
+/** The keys that one query covers. A query of a `group` index needs the group's `prefix`. */
+export type IndexScope = 'bucket' | 'group';
+
+export interface EnsureIndexOptions extends CallOptions {
+  scope?: IndexScope;
+}
+
+export interface QueryOptions extends Omit<ListOptions, 'start' | 'end' | 'allowGaps'> {
+  /** The value of the first field, or those of the leading fields. */
+  eq?: Scalar | readonly Scalar[];
+  /** The inclusive lower bound of the next field, also with `reverse`. */
+  from?: Scalar;
+  /** The exclusive upper bound of the next field, also with `reverse`. */
+  below?: Scalar;
+}
+
+export type KeyRange = Pick<ListOptions, 'prefix' | 'start' | 'end'>;
+
+export interface DeleteRangeOptions extends CallOptions {
+  r?: Level;
+  w?: Level;
+  pageSize?: number;
+}
+
 export interface FeedOptions extends CallOptions, Explainable {
   prefix?: Key;
   pageSize?: number;

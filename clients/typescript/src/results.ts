@@ -2,7 +2,7 @@
 
 import { SiblingsError } from './errors.js';
 import type { Explain } from './explain.js';
-import type { Key } from './options.js';
+import type { Key, Scalar } from './options.js';
 
 /** One live value of a key. */
 export interface Sibling<T> {
@@ -57,6 +57,17 @@ export class ReadResult<T> extends Entry<T> {
     override readonly context: string,
   ) {
     super(entry.key, entry.siblings, entry.etag, context, entry.explain);
+  }
+}
+
+/** A match of a query. It has all the key's siblings, of which at least one matches. */
+export class Row<T> extends Entry<T> {
+  constructor(
+    entry: Entry<T>,
+    /** The matching value of each indexed field. An integer that a `number` cannot hold safely is a `bigint`. */
+    readonly term: Scalar[],
+  ) {
+    super(entry.key, entry.siblings, entry.etag, entry.context, entry.explain);
   }
 }
 

@@ -4,10 +4,10 @@ import { CALL, checked, READ } from './checks.js';
 import type { Codec } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, decodeRead, type Reply, required, type WireResult, type WireSibling } from './decode.js';
-import { encodeKey } from './encode.js';
+import { encodeKey, type Request } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
-import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions } from './options.js';
+import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions, Scalar } from './options.js';
 import { type ChangePage, Entry, type ReadResult } from './results.js';
 import { Floors } from './session.js';
 import { backoff, sleep } from './time.js';
@@ -17,7 +17,8 @@ const WAIT_MS = 5000;
 /** The time for which a stream that has started retries before it throws. */
 const MAX_OUTAGE_MS = 30_000;
 const PAGE_SIZE = 1000;
-const LIST = [...CALL, 'prefix', 'start', 'end', 'reverse', 'limit', 'pageSize', 'r', 'allowGaps', 'explain'];
+export const PAGES = [...CALL, 'prefix', 'reverse', 'limit', 'pageSize', 'r', 'explain'];
+const LIST = [...PAGES, 'start', 'end', 'allowGaps'];
 const FEED = [...CALL, 'prefix', 'pageSize', 'cursor', 'follow', 'explain'];
 
 interface WireEntry {
@@ -26,6 +27,7 @@ interface WireEntry {
   etag: string | null;
   values?: WireSibling[] | null;
   context?: string;
+  term?: Scalar[];
 }
 
 interface WireListPage {
@@ -48,7 +50,7 @@ const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain
     return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
   });
 
-const encodePrefix = (prefix: Key | undefined) =>
+export const encodePrefix = (prefix: Key | undefined) =>
   prefix === undefined || prefix.length === 0 ? undefined : encodeKey(prefix);
 
 /** Returns a function that makes a stream's requests. After the first, it repeats them during an outage. */
@@ -72,20 +74,37 @@ function outlastingOutages({ signal }: CallOptions) {
 }
 
 export async function* list<T>(core: Core<T>, options: ListOptions, values: boolean): AsyncGenerator<Entry<T>, void> {
-  const { prefix, start, end, reverse, limit, pageSize = PAGE_SIZE, r, allowGaps } = checked(options, LIST);
+  checked(options, LIST);
+  yield* pages(core, options, { parameters: { values }, parse: JSON.parse, toItem: (entry) => entry });
+}
+
+/** The parts in which a listing and a query differ. */
+interface Source<T, Item> {
+  parameters: Request['query'];
+  parse: (body: string) => unknown;
+  toItem: (entry: Entry<T>, term?: Scalar[]) => Item;
+}
+
+/** Follows the cursors of a listing or query, and yields the items of each page. */
+export async function* pages<T, Item>(
+  core: Core<T>,
+  options: ListOptions,
+  { parameters, parse, toItem }: Source<T, Item>,
+): AsyncGenerator<Item, void> {
+  const { prefix, start, end, reverse, limit, pageSize = PAGE_SIZE, r, allowGaps } = options;
   const query = {
     prefix_b64: encodePrefix(prefix),
     start_b64: encodePrefix(start),
     end_b64: end === undefined ? undefined : (encodePrefix(end) ?? ''),
     reverse: reverse || undefined,
     r: r ?? core.defaults.r,
-    values,
+    ...parameters,
   };
   const decode = ({ body }: Reply) => {
-    const page = JSON.parse(body) as WireListPage;
+    const page = parse(body) as WireListPage;
     const missing = page.gaps.flatMap((gap) => gap.partitions).length;
     const explain = decodeExplain(page.explain);
-    const entries = decodeEntries(page.keys, core.codec, explain);
+    const entries = decodeEntries(page.keys, core.codec, explain).map((row, at) => toItem(row, page.keys[at]!.term));
     return { entries, cursor: page.cursor ?? undefined, missing, explain };
   };
   const explain = options.explain ?? core.defaults.explain;

@@ -5,6 +5,7 @@ import './retries.test.js';
 import './streams.test.js';
 import './transactions.test.js';
 import './ensure.test.js';
+import './indexes.test.js';
 import './explain.test.js';
 import './trace.test.js';
 import './guard-rails.test.js';

@@ -8,6 +8,7 @@ from ._errors import (
     ErrorCode,
     ErrorReason,
     IncompleteListingError,
+    IndexNotReadyError,
     LockLostError,
     NotAppliedError,
     QuorateError,
@@ -16,10 +17,11 @@ from ._errors import (
     UnknownOutcomeError,
 )
 from ._explain import Explain, ExplainedReplica, ExplainedStep
+from ._indexes import IndexProgress, IndexScope, IndexStatus
 from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
 from ._problems import CacheProblem, CacheProblemKind
-from ._results import ChangePage, Entry, ReadResult, Sibling, WriteResult
+from ._results import ChangePage, Entry, ReadResult, Row, Scalar, Sibling, WriteResult
 from ._sync import Bucket, Client, Lock, Transaction
 
 __all__ = [
@@ -49,6 +51,10 @@ __all__ = [
     "Get",
     "IncompleteListingError",
     "Increment",
+    "IndexNotReadyError",
+    "IndexProgress",
+    "IndexScope",
+    "IndexStatus",
     "Key",
     "Level",
     "Lock",
@@ -61,6 +67,8 @@ __all__ = [
     "QuorateError",
     "ReadResult",
     "RequestError",
+    "Row",
+    "Scalar",
     "Sibling",
     "SiblingsError",
     "Transaction",

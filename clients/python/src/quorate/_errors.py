@@ -214,6 +214,10 @@ class IncompleteListingError(QuorateError):
     """With `explain=True`, the report of the incomplete page."""
 
 
+class IndexNotReadyError(QuorateError):
+    """An index that was created, but did not become ready in time. Its build continues."""
+
+
 class LockLostError(QuorateError):
     """A lock that may have passed to another client."""
 

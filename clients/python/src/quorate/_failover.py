@@ -176,10 +176,11 @@ class Nodes:
         if retry_age is not None:
             headers["quorate-retry-age"] = str(math.ceil(retry_age * 1000))
         timeout = httpx.Timeout(limit, read=limit + wait_and_grace)
+        # A node does not read `+` as a space.
+        search = str(httpx.QueryParams(query)).replace("+", "%20")
         return httpx.Request(
             request.method,
-            self._endpoints[node] + request.path,
-            params=query,
+            self._endpoints[node] + request.path + (search and f"?{search}"),
             headers=[(name.encode(), value.encode()) for name, value in headers.items()],
             content=request.body,
             # A large value on a slow link can take longer than a node may.

@@ -125,6 +125,12 @@ class Table:
             self._fetches.pop(name, None)
             self._invalidations += self._drop(name) and is_reported
 
+    def remove_bucket(self, bucket: str) -> None:
+        with self._mutex:
+            for name in [*self._entries, *self._fetches]:
+                if name.startswith(f"{bucket}/"):
+                    self.remove(name)
+
     def remove_if_different(self, name: str, etag: str | None) -> None:
         with self._mutex:
             if (entry := self._entries.get(name)) and entry.result.etag != etag:

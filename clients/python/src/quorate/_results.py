@@ -11,6 +11,8 @@ from ._explain import Explain
 from ._operations import Key
 
 T = TypeVar("T")
+Scalar = str | int | float | bool | None
+"""The value of an indexed field."""
 
 
 @dataclass(frozen=True)
@@ -65,6 +67,14 @@ class ReadResult(Entry[T]):
     """The state of a key, with the context that makes a write replace exactly these siblings."""
 
     context: str = field()
+
+
+@dataclass(frozen=True)
+class Row(Entry[T]):
+    """A match of a query. It has all the key's siblings, of which at least one matches."""
+
+    term: list[Scalar] = field(kw_only=True)
+    """The matching value of each indexed field."""
 
 
 @dataclass(frozen=True)

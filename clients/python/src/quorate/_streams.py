@@ -33,16 +33,19 @@ class _PageOptions(TypedDict, total=False):
     explain: bool
 
 
-class ListOptions(_PageOptions, total=False):
+class OrderOptions(_PageOptions, total=False):
     r: Level
+    reverse: bool
+    limit: int
+    """The most keys to return."""
+
+
+class ListOptions(OrderOptions, total=False):
     allow_gaps: bool
     start: Key
     """The inclusive lower bound, also with `reverse`."""
     end: Key
     """The exclusive upper bound, also with `reverse`."""
-    reverse: bool
-    limit: int
-    """The most keys to return."""
 
 
 class FeedOptions(_PageOptions, total=False):
@@ -81,7 +84,7 @@ def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[s
     return {name: value for name, value in query.items() if value is not None}
 
 
-def _decode_entries(items: list[Document], codec: Codec[T], explain: Explain | None = None) -> list[Entry[T]]:
+def decode_entries(items: list[Document], codec: Codec[T], explain: Explain | None = None) -> list[Entry[T]]:
     def decode(item: Document) -> Entry[T]:
         key_b64 = item.get("key_b64") or wire.encode_key(item["key"])
         entry = wire.decode_entry(key_b64, item.get("values") or [], item["etag"], codec)
@@ -90,9 +93,12 @@ def _decode_entries(items: list[Document], codec: Codec[T], explain: Explain | N
     return [decode(item) for item in items]
 
 
-class Listing(Stream[Entry[T]]):
-    def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
-        self._bucket, self._options = bucket, bucket.defaults | checked(options, ListOptions)
+class Pages(Stream[Item], Generic[T, Item]):
+    """The pages of a listing or query."""
+
+    def __init__(self, bucket: BucketCore[T], prefix: Key, options: dict[str, Any], *, values: bool) -> None:
+        self._bucket = bucket
+        self._options = bucket.defaults | options
         self._query = _page_query(prefix, self._options, values=values) | {"compact": True}
         for bound in ("start", "end"):
             if self._options.get(bound) is not None:
@@ -102,12 +108,15 @@ class Listing(Stream[Entry[T]]):
         self._left: int | None = self._options.get("limit")
         self.is_done = self._left == 0
 
-    def _request(self) -> Plan[list[Entry[T]]]:
-        def decode(response: httpx.Response) -> tuple[list[Entry[T]], str | None, list[int], Explain | None]:
+    @abstractmethod
+    def _decode(self, items: list[Document], explain: Explain | None) -> list[Item]: ...
+
+    def _request(self) -> Plan[list[Item]]:
+        def decode(response: httpx.Response) -> tuple[list[Item], str | None, list[int], Explain | None]:
             page = response.json()
             missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
             explain = decode_explain(page.get("explain"))
-            return _decode_entries(page["keys"], self._bucket.codec, explain), page["cursor"], missing, explain
+            return self._decode(page["keys"], explain), page["cursor"], missing, explain
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
@@ -133,6 +142,14 @@ class Listing(Stream[Entry[T]]):
         return entries
 
 
+class Listing(Pages[T, Entry[T]]):
+    def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
+        super().__init__(bucket, prefix, checked(options, ListOptions), values=values)
+
+    def _decode(self, items: list[Document], explain: Explain | None) -> list[Entry[T]]:
+        return decode_entries(items, self._bucket.codec, explain)
+
+
 class Feed(Stream[ChangePage[T]]):
     def __init__(self, bucket: BucketCore[T], prefix: Key, options: FeedOptions) -> None:
         defaults: dict[str, Any] = {name: bucket.defaults.get(name) for name in ("timeout", "explain")}
@@ -144,7 +161,7 @@ class Feed(Stream[ChangePage[T]]):
     def _request(self) -> Plan[list[ChangePage[T]]]:
         def decode(response: httpx.Response) -> ChangePage[T]:
             page = response.json()
-            changes = _decode_entries(page["changes"], self._bucket.codec)
+            changes = decode_entries(page["changes"], self._bucket.codec)
             return ChangePage(changes, page["cursor"], page["more"], explain=decode_explain(page.get("explain")))
 
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/changes", self._query, wait=self._wait)

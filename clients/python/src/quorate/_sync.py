@@ -3,15 +3,17 @@
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
+from ._delete_range import DeleteRangeOptions, delete_range
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
+from ._indexes import IndexScope, IndexStatus, drop_index, ensure_index, indexes
 from ._load import Load, LoadOptions
 from ._lock import POLL_INTERVAL, BaseLock
 from ._near_cache import NearCache
@@ -37,7 +39,8 @@ from ._operations import (
 )
 from ._plan import Plan
 from ._problems import Reporter
-from ._results import ChangePage, Entry, ReadResult, WriteResult
+from ._query import Query, QueryOptions
+from ._results import ChangePage, Entry, ReadResult, Row, WriteResult
 from ._runners import BlockingRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
 from ._trace import background_context
@@ -107,6 +110,20 @@ class Bucket(Generic[T]):
         """Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold."""
         self._client._run(ensure(self._core, settings, timeout))
 
+    def ensure_index(
+        self, name: str, fields: str | Sequence[str], *, scope: IndexScope = "bucket", timeout: Duration = 600
+    ) -> IndexStatus:
+        """Creates an index on these JSON Pointers if needed, and waits until it is ready."""
+        return self._client._run(ensure_index(self._core, name, fields, scope, timeout))
+
+    def indexes(self, *, timeout: Duration | None = None) -> list[IndexStatus]:
+        """Returns the bucket's indexes in the order of their names, with each member's progress."""
+        return self._client._run(indexes(self._core, timeout))
+
+    def drop_index(self, name: str, *, timeout: Duration = 30) -> None:
+        """Removes an index. Fails with the code `not_known` if there is none of that name."""
+        self._client._run(drop_index(self._core, name, timeout))
+
     def get(self, key: Key, **options: Unpack[ReadOptions]) -> ReadResult[T]:
         """Reads all siblings of a key. A key without a value is no error."""
         return self._client._run(get(self._core, Get(key, **options)))
@@ -126,6 +143,16 @@ class Bucket(Generic[T]):
     def delete(self, key: Key, **options: Unpack[DeleteOptions]) -> WriteResult:
         """Removes the values that `context` covers or, without one, the current values."""
         return self._client._run(self._core.write(Delete(key, **options)))
+
+    def delete_prefix(self, prefix: Key, **options: Unpack[DeleteRangeOptions]) -> int:
+        """Deletes the keys with a prefix, and returns their number. It is not atomic."""
+        return self._client._run(delete_range(self._core, options, prefix=prefix))
+
+    def delete_range(
+        self, start: Key = "", end: Key | None = None, *, prefix: Key = "", **options: Unpack[DeleteRangeOptions]
+    ) -> int:
+        """Deletes the keys from `start` and below `end`, and returns their number. It is not atomic."""
+        return self._client._run(delete_range(self._core, options, prefix=prefix, start=start, end=end))
 
     def update(self, key: Key, function: Callable[[list[T]], T], **options: Unpack[UpdateOptions]) -> T:
         """Replaces the key's siblings with `function(siblings)`, and returns that value.
@@ -185,6 +212,10 @@ class Bucket(Generic[T]):
     def entries(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Entry[T]]:
         """Lists keys like `keys`, with their values and contexts."""
         return self._iterate(Listing(self._core, prefix, options, values=True))
+
+    def query(self, index: str, **options: Unpack[QueryOptions]) -> Iterator[Row[T]]:
+        """Lists the matching rows of an index by term and key, or in reverse. An operand of `None` is JSON's null."""
+        return self._iterate(Query(self._core, index, options))
 
     def watch(self, key: Key, **options: Unpack[ReadOptions]) -> Iterator[ReadResult[T]]:
         """Yields the key's state now and after each change. It may skip states."""
