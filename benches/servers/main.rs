@@ -1,5 +1,5 @@
 //! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable`, `counters`, `ranges`, `batches`, `tail`, `cost` and `growth`.
+//! `linearizable`, `counters`, `ranges`, `indexes`, `queries`, `batches`, `tail`, `cost` and `growth`.
 //!
 //! They can measure any build, because they use the `quorate` library only to encode data.
 //! `docs/performance.md` has the method.
@@ -19,6 +19,7 @@ mod counters;
 mod faults;
 mod growth;
 mod hints;
+mod indexes;
 mod join;
 mod launch;
 mod linearizable;
@@ -99,6 +100,10 @@ enum Benchmark {
     Counters(Options),
     /// Compare reading the newest keys of a group with a quorum GET
     Ranges(Options),
+    /// Measure the cost of a secondary index to PUTs, and its queries at two bucket sizes
+    Indexes(Options),
+    /// Compare range reads and queries of a secondary index with Cassandra's
+    Queries(Options),
     /// Compare the keys of a batch with single requests, and measure an import
     Batches {
         /// Compare with this binary
@@ -153,6 +158,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Hints(options)
         | Benchmark::Linearizable(options)
         | Benchmark::Counters(options)
+        | Benchmark::Indexes(options)
+        | Benchmark::Queries(options)
         | Benchmark::Ranges(options) => (options, false),
     };
     check_disk_space(match &benchmark {
@@ -160,6 +167,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         _ if options.quick => 2.0,
         Benchmark::Counters(_)
         | Benchmark::Ranges(_)
+        | Benchmark::Indexes(_)
+        | Benchmark::Queries(_)
         | Benchmark::Cost { .. }
         | Benchmark::Sick { .. }
         | Benchmark::Batches { .. } => 2.0,
@@ -177,6 +186,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,
         Benchmark::Ranges(_) => ranges::run(options, &report).await?,
+        Benchmark::Indexes(_) => indexes::run(options, &report).await?,
+        Benchmark::Queries(_) => ycsb::queries::run(options, &report).await?,
         Benchmark::Batches { baseline, .. } => batches::run(options, baseline.as_deref(), &report).await?,
         Benchmark::Tail { part, seconds, .. } => tail::run(options, part, *seconds, &mut report).await?,
         Benchmark::Cost { baseline, .. } => cost::run(options, baseline.as_deref(), &report).await?,

@@ -24,6 +24,20 @@ var schema = []string{
 	`CREATE TABLE IF NOT EXISTS bench.counters (key varchar PRIMARY KEY, value counter)`,
 	`CREATE TABLE IF NOT EXISTS bench.timelines (room bigint, number bigint, text varchar, PRIMARY KEY (room, number))
 	 WITH CLUSTERING ORDER BY (number DESC) AND compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
+	`CREATE TABLE IF NOT EXISTS bench.orders (number bigint PRIMARY KEY, customer bigint, text varchar)
+	 WITH compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
+	`CREATE INDEX IF NOT EXISTS by_customer ON bench.orders (customer) USING 'sai'`,
+}
+
+// readRows decodes the number and the text of each row, and returns how many there are.
+func readRows(query *gocql.Query) (count int, err error) {
+	rows := query.Iter()
+	var number int64
+	var text string
+	for rows.Scan(&number, &text) {
+		count++
+	}
+	return count, rows.Close()
 }
 
 // connect opens a session to the given nodes only.

@@ -32,7 +32,7 @@ var (
 	systemName   = flag.String("system", "", "cassandra or quorate")
 	addresses    = flag.String("nodes", "", "the CQL or Redis address of each node, separated by commas")
 	httpNodes    = flag.String("http", "", "the HTTP address of each Quorate node, separated by commas")
-	workloadName = flag.String("workload", "", "prepare, load, a, b, c, cas, counter, post or newest")
+	workloadName = flag.String("workload", "", "prepare, load, a, b, c, cas, counter, post, newest, order or indexed")
 	keys         = flag.Int64("keys", 1000, "the number of records")
 	clients      = flag.Int("clients", 64, "the most requests in flight")
 	duration     = flag.Duration("time", time.Second, "how long to send requests; a load also ends at its last key")
@@ -72,13 +72,14 @@ func retry(ctx context.Context, attempt func() error) error {
 
 // run sends requests until the workload ends. At a fixed rate, latency counts from the time when a request was due.
 func (c *client) run(send func() error, started time.Time, sent *atomic.Int64) {
+	// go-ycsb's Zipfian range includes the record count itself, so a load needs one more record.
+	size, isLoad := map[string]int64{"load": *keys + 1, "post": roomCount() * roomSize, "order": orderCount()}[*workloadName]
 	for {
 		number, due := sent.Add(1)-1, time.Since(started)
 		if *rate > 0 {
 			due = time.Duration(number) * time.Second / time.Duration(*rate)
 		}
-		// go-ycsb's Zipfian range includes the record count itself, so a load needs one more record.
-		if due >= *duration || *workloadName == "load" && number > *keys || *workloadName == "post" && number >= roomCount()*roomSize {
+		if due >= *duration || isLoad && number >= size {
 			return
 		}
 		if *workloadName == "load" && number > 0 && number%100_000 == 0 {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -71,9 +72,28 @@ func call(method, url, body string, header ...string) (http.Header, string, erro
 	return response.Header, string(text), err
 }
 
+// readPage decodes one page of a listing with values, and returns its number of keys.
+func readPage(nodes *balancer[string], bucket, query string) (int, error) {
+	var page struct {
+		Keys []struct {
+			Values []struct {
+				Value string `json:"value"`
+			}
+		}
+	}
+	err := nodes.send(func(node string) error {
+		_, body, err := call("GET", node+"/v1/buckets/"+bucket+"/keys?values=true&compact=true&"+query, "")
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal([]byte(body), &page)
+	})
+	return len(page.Keys), err
+}
+
 func (quorate) prepare() error {
 	for index, node := range strings.Split(*httpNodes, ",") {
-		for bucket, mode := range map[string]string{"redis0": "lww", "redis1": "counter", "registers": "linearizable", "timelines": "lww"} {
+		for bucket, mode := range map[string]string{"redis0": "lww", "redis1": "counter", "registers": "linearizable", "timelines": "lww", "orders": "lww"} {
 			url := node + "/v1/buckets/" + bucket
 			_, settings, err := call("GET", url, "")
 			if err == nil && !strings.Contains(settings, `"`+mode+`"`) {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"math/rand"
 	"strings"
@@ -65,22 +64,7 @@ func (db quorateTimelines) post(room, number int64, text string) error {
 }
 
 func (db quorateTimelines) readNewest(room int64) (int, error) {
-	var page struct {
-		Keys []struct {
-			Values []struct {
-				Value string `json:"value"`
-			}
-		}
-	}
-	err := db.send(func(node string) error {
-		query := fmt.Sprintf("prefix=%d/&reverse=true&limit=%d&values=true&compact=true", room, newest)
-		_, body, err := call("GET", node+"/v1/buckets/timelines/keys?"+query, "")
-		if err != nil {
-			return err
-		}
-		return json.Unmarshal([]byte(body), &page)
-	})
-	return len(page.Keys), err
+	return readPage(db.balancer, "timelines", fmt.Sprintf("prefix=%d/&reverse=true&limit=%d", room, newest))
 }
 
 type cassandraTimelines cassandraAtomics
@@ -94,12 +78,6 @@ func (db cassandraTimelines) post(room, number int64, text string) error {
 	return db.Query(`INSERT INTO bench.timelines (room, number, text) VALUES (?, ?, ?)`, room, number, text).Exec()
 }
 
-func (db cassandraTimelines) readNewest(room int64) (count int, err error) {
-	rows := db.Query(`SELECT number, text FROM bench.timelines WHERE room = ? ORDER BY number DESC LIMIT ?`, room, newest).Iter()
-	var number int64
-	var text string
-	for rows.Scan(&number, &text) {
-		count++
-	}
-	return count, rows.Close()
+func (db cassandraTimelines) readNewest(room int64) (int, error) {
+	return readRows(db.Query(`SELECT number, text FROM bench.timelines WHERE room = ? ORDER BY number DESC LIMIT ?`, room, newest))
 }

@@ -22,6 +22,7 @@ type system interface {
 	openRecords(*properties.Properties) (ycsb.DB, error)
 	openAtomics() (atomics, error)
 	openTimelines() (timelines, error)
+	openOrders() (orders, error)
 }
 
 // atomics are the requests that go-ycsb lacks.
@@ -40,6 +41,10 @@ func openWorkload(system system) (senderFactory, error) {
 	}
 	if start, found := map[string]func(timelines) senderFactory{"post": poster, "newest": newestReader}[*workloadName]; found {
 		db, err := system.openTimelines()
+		return start(db), err
+	}
+	if start, found := map[string]func(orders) senderFactory{"order": orderPlacer, "indexed": orderReader}[*workloadName]; found {
+		db, err := system.openOrders()
 		return start(db), err
 	}
 	newSender := map[string]func(context.Context, atomics) func() error{"cas": swapper, "counter": counter}[*workloadName]

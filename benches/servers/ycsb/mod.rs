@@ -1,5 +1,6 @@
 //! Compares Quorate with Cassandra under go-ycsb's load. The two clusters run side by side and take turns.
 
+pub(crate) mod queries;
 mod results;
 mod subject;
 
@@ -54,7 +55,7 @@ struct Runner<'a> {
 pub(crate) async fn run(options: &Options, with_quorate: bool, report: &mut Report) -> Result<()> {
     let (mut schedule, mut subjects) = (Schedule::new(options), Vec::new());
     for system in [System::Cassandra].into_iter().chain(with_quorate.then_some(System::Quorate)) {
-        let started = Subject::start(system, options, schedule.keys).await;
+        let started = start_with_records(system, options, schedule.keys).await;
         if let Some(subject) = report.check(&format!("loading {}", system.name()), started) {
             schedule.keys = subject.keys;
             subjects.push(subject);
@@ -69,12 +70,19 @@ pub(crate) async fn run(options: &Options, with_quorate: bool, report: &mut Repo
         runner.subjects.extend(runner.report.check(&step, restarted).map(|()| subject));
     }
     runner.run_ycsb(Durability::Flush).await;
-    for workload in [Workload::CompareAndSet, Workload::Increment, Workload::Newest] {
+    for workload in [Workload::CompareAndSet, Workload::Increment] {
         runner.warm_up(Durability::Flush, workload).await;
         runner.run_case(Durability::Flush, workload, schedule.atomic_time).await;
     }
     runner.run_kill().await;
     runner.results.publish(runner.report, schedule, &subject::cassandra_version()?)
+}
+
+async fn start_with_records(system: System, options: &Options, keys: u64) -> Result<Subject> {
+    let mut subject = Subject::start(system, options, keys).await?;
+    // The generator needs one spare record.
+    subject.keys = subject.load("load").await? - 1;
+    Ok(subject)
 }
 
 impl Runner<'_> {

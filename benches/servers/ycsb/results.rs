@@ -9,6 +9,11 @@ use crate::chart::{self, Line};
 use crate::measurement::Measurement;
 use crate::report::{Report, number, ratio, table};
 
+pub(super) const SUMMARY_HEADER: &str = "Quorate | Requests/s | p99 (ms) | p99.9 (ms) | Rate ÷ Cassandra | p99 ÷ Cassandra | p99.9 ÷ Cassandra | CPU ÷ Cassandra";
+/// The figures that a summary divides by Cassandra's.
+pub(super) const RATIOS: [fn(&Measurement) -> f64; 4] =
+    [Measurement::per_second, Measurement::p99_millis, Measurement::p999_millis, Measurement::cpu_micros];
+
 #[derive(Default)]
 pub(super) struct Results {
     rows: Vec<String>,
@@ -92,15 +97,10 @@ impl Results {
         let rows = self.outcomes_of(System::Quorate).filter_map(|(case, Outcome { total, .. })| {
             let (_, peer) = self.outcomes_of(System::Cassandra).find(|(other, _)| *other == case)?;
             let own = [total.per_second(), total.p99_millis(), total.p999_millis()].map(number);
-            let ratios =
-                [Measurement::per_second, Measurement::p99_millis, Measurement::p999_millis, Measurement::cpu_micros]
-                    .map(|metric| ratio(metric(total) / metric(&peer.total)));
+            let ratios = RATIOS.map(|metric| ratio(metric(total) / metric(&peer.total)));
             Some(format!("{case} | {} | {}", own.join(" | "), ratios.join(" | ")))
         });
-        table(
-            "Quorate | Requests/s | p99 (ms) | p99.9 (ms) | Rate ÷ Cassandra | p99 ÷ Cassandra | p99.9 ÷ Cassandra | CPU ÷ Cassandra",
-            rows,
-        )
+        table(SUMMARY_HEADER, rows)
     }
 
     fn errors_and_memory(&self, system: System) -> Option<String> {

@@ -75,6 +75,7 @@ pub(super) enum Workload {
     CompareAndSet,
     Increment,
     Newest,
+    Indexed,
 }
 
 impl Workload {
@@ -86,6 +87,7 @@ impl Workload {
             Self::CompareAndSet => "Compare-and-set",
             Self::Increment => "Increment",
             Self::Newest => "Newest 20 of a room",
+            Self::Indexed => "20 orders of a customer",
         }
     }
 
@@ -97,6 +99,7 @@ impl Workload {
             Self::CompareAndSet => "cas",
             Self::Increment => "counter",
             Self::Newest => "newest",
+            Self::Indexed => "indexed",
         };
         format!("-workload {name} -time {}ms", time.as_millis())
     }
@@ -146,7 +149,7 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    /// Starts the nodes at the weaker durability and loads the keys, or as many as the time limit allows.
+    /// Starts the nodes at the weaker durability.
     pub(super) async fn start(system: System, options: &Options, keys: u64) -> Result<Self> {
         let durability = system.arguments(Durability::Os);
         let (nodes, addresses) = match system {
@@ -165,15 +168,16 @@ impl Subject {
         };
         let mut subject = Self { system, nodes, addresses, keys };
         subject.wait_until_ready().await?;
-        let arguments = format!("-workload load -time {}s -clients {LOADING_CLIENTS}", LOADING_LIMIT.as_secs());
-        let loading = subject.measure_usage(&arguments).await?;
-        // The generator needs one spare record.
-        subject.keys = loading.latencies.len() as u64 - 1;
-        eprintln!("loaded {} of {keys} keys into {}: {loading}", subject.keys, system.name());
-        let arguments = format!("-workload post -time {}s -clients {LOADING_CLIENTS}", LOADING_LIMIT.as_secs());
-        subject.measure_usage(&arguments).await?;
-        subject.nodes.settle().await;
         Ok(subject)
+    }
+
+    /// Runs one of the generator's loads until its end or the time limit, and returns the number of writes.
+    pub(super) async fn load(&mut self, name: &str) -> Result<u64> {
+        let arguments = format!("-workload {name} -time {}s -clients {LOADING_CLIENTS}", LOADING_LIMIT.as_secs());
+        let loading = self.measure_usage(&arguments).await?;
+        eprintln!("loaded {} keys into {}: {loading}", loading.latencies.len(), self.system.name());
+        self.nodes.settle().await;
+        Ok(loading.latencies.len() as u64)
     }
 
     /// Restarts the nodes on their data, at the stronger durability.
