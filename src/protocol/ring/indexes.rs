@@ -105,3 +105,55 @@ impl Layout {
         IndexId(hash.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::protocol::ring::buckets::{BucketLayoutSpec, delete, purge, set};
+    use crate::protocol::ring::chain::tests::founded;
+    use crate::protocol::ring::restored::restored;
+    use crate::protocol::ring::trailer::tests::admitting;
+    use crate::protocol::ring::{Mode, Release, Role};
+
+    fn bucket() -> Bucket {
+        Bucket::new("b").unwrap()
+    }
+
+    fn with_index(layout: &Layout) -> Layout {
+        let index = layout.new_index(&bucket(), "i", &IndexSpec::new(["/f"])).unwrap().unwrap();
+        layout.change_indexes(|all| all.push(index)).unwrap()
+    }
+
+    #[test]
+    fn first_index_starts_format_5_and_ends_the_encoding() {
+        let layout = with_index(founded(&[1, 2, 3]).newest());
+        let encoded = layout.encode();
+        let id = layout.indexes()[0].id.0.to_be_bytes();
+        assert_eq!(encoded[0], 5);
+        assert!(encoded.ends_with(&[&b"\0\0\0\x01\x01b\x01i"[..], &id, b"\0\x01\x02/f"].concat()));
+        assert_eq!(Layout::decode(&encoded).unwrap().indexes(), layout.indexes());
+    }
+
+    #[test]
+    fn purge_renews_an_index_and_delete_removes_it() {
+        let indexed = with_index(founded(&[1, 2, 3]).newest());
+        let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Lww, role: Role::Store };
+        let configured = set(&indexed, &bucket(), &wanted).unwrap().unwrap();
+        assert_eq!(configured.indexes(), indexed.indexes());
+        assert_ne!(purge(&configured, &bucket()).unwrap().indexes()[0].id, indexed.indexes()[0].id);
+        assert_eq!(delete(&configured, &bucket()).unwrap().indexes(), []);
+    }
+
+    #[test]
+    fn index_created_during_a_join_survives_an_abort_and_a_restore() {
+        let mut chain = admitting(&[4], None, Release::TRAILERS);
+        let indexed = with_index(chain.newest());
+        assert_eq!(change::classify_successor(&chain, false, &indexed), Ok(change::SuccessorKind::Change));
+        chain.push(indexed.clone()).unwrap();
+        let aborted = change::abort(&chain, &BTreeSet::new()).unwrap();
+        let restored = restored(&aborted, aborted.version(), b"", &BTreeMap::new()).unwrap();
+        assert_eq!(restored.chain.newest().indexes(), indexed.indexes());
+    }
+}

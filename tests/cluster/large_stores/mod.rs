@@ -1,6 +1,7 @@
 //! Background work on RocksDB, in a partition that takes it many steps.
 
 mod cost;
+mod indexes;
 mod ingestion;
 mod kills;
 mod races;

@@ -94,7 +94,11 @@ impl Store {
             return Err(StorageError::Io("killed".into()));
         }
         let changes = || batch.changes().iter();
-        self.steps_left.fetch_sub(changes().any(|change| matches!(change, Change::Add(..))).into(), SeqCst);
+        let is_step = |change: &Change| match change {
+            Change::Put(_, key, _) => key.starts_with(b"~index/"),
+            other => matches!(other, Change::Add(..)),
+        };
+        self.steps_left.fetch_sub(changes().any(is_step).into(), SeqCst);
         let deletes = changes().filter(|change| matches!(change, Change::Delete(Keyspace::Objects, _)));
         let mut counts = self.counts.lock().unwrap();
         counts.single_deletes += deletes.count() as u64;

@@ -1,0 +1,146 @@
+//! The entries of a secondary index follow every path by which records come and go.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use quorate::Bytes;
+use quorate::indexes::{IndexKv, IndexQuery, IndexSpec};
+use quorate::kv::{Error, ErrorCode, Kv, ListOptions, ListRange};
+
+use super::*;
+
+fn document(field: u64, padding: usize) -> Payload {
+    let json = serde_json::json!({ "field": field, "padding": "p".repeat(padding) });
+    Payload { value: Some(json.to_string().into()), ..Payload::default() }
+}
+
+impl Running {
+    async fn with_documents(keys: u64, padding: usize) -> Self {
+        let running = Self::with_keys(0).await;
+        running.fill("large", 0..keys, document(1, padding)).await;
+        running
+    }
+
+    async fn create_index(&self) {
+        self.node.create_index(bucket("large"), "i".into(), IndexSpec::new(["/field"]), TIMEOUT).await.unwrap();
+    }
+
+    fn entries(&self) -> Vec<Bytes> {
+        self.store
+            .rocks
+            .scan(Keyspace::Meta, Bound::Included(b"~index/"), Bound::Unbounded)
+            .map(|row| row.unwrap().0)
+            .collect()
+    }
+
+    async fn count(&self, field: u64) -> Result<usize, Error> {
+        let range = ListRange::default().with_index(IndexQuery::new("i").equal_to(field));
+        let mut options = ListOptions::default();
+        let mut rows = 0;
+        loop {
+            let page = self.node.list_range(bucket("large"), range.clone(), options.clone()).await?;
+            rows += page.keys.len();
+            options.cursor = page.cursor;
+            if options.cursor.is_none() {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// Checks the first query that succeeds.
+    async fn expect_rows(&self, field: u64, expected: usize) {
+        until("a query succeeds", async || self.count(field).await.map(|rows| assert_eq!(rows, expected)).is_ok())
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_build_resumes_and_follows_writes() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_documents(KEYS, 0).await;
+    running.fill("large", KEYS..KEYS + 3, value(1)).await;
+    running.steer("indexes", WorkerCommand::Pause);
+    running.create_index().await;
+    assert_eq!(running.count(1).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
+    running.store.steps_left.store(4, SeqCst);
+    running.steer("indexes", WorkerCommand::Resume);
+    until("the build is killed", async || running.store.is_killed()).await;
+    assert!((1..KEYS as usize).contains(&running.entries().len()));
+
+    let running = running.stop().await.start().await;
+    let overwrite = |key| merge(&running.node, "large", key * 10, 1, document(2, 0));
+    futures_util::stream::iter(0..KEYS / 10).for_each_concurrent(8, overwrite).await;
+    running.expect_rows(1, 9_000).await;
+    running.expect_rows(2, 1_000).await;
+    assert_eq!(running.entries().len(), KEYS as usize);
+    let status = running.node.indexes(bucket("large"), TIMEOUT).await.unwrap().remove(0);
+    assert!(status.ready);
+    assert_eq!(status.members[0].not_indexed, 3);
+    running.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_leave_with_their_records() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_documents(200, 0).await;
+    running.create_index().await;
+    running.expect_rows(1, 200).await;
+    running.fill("large", 200..300, Payload { expires_at: Some(LONG_AGO), ..document(1, 0) }).await;
+    merge(&running.node, "large", 0, 1, tombstone()).await;
+    running.expect_rows(1, 199).await;
+    running.remove_due_keys(199).await;
+    assert_eq!(running.entries().len(), 199, "after expiry and GC");
+
+    running.node.replica().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
+    assert_eq!(running.entries().len(), 0, "after a range deletion");
+
+    running.fill("large", 300..400, document(1, 0)).await;
+    running.node.purge_bucket(bucket("large"), TIMEOUT).await.unwrap();
+    running.fill("large", 400..405, document(1, 0)).await;
+    running.expect_rows(1, 5).await;
+    until("the purged entries are gone", async || running.entries().len() == 5).await;
+
+    running.node.drop_index(bucket("large"), "i".into(), TIMEOUT).await.unwrap();
+    assert_eq!(running.count(1).await.unwrap_err().code, ErrorCode::NotKnown);
+    until("the dropped entries are gone", async || running.entries().is_empty()).await;
+    running.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scrub_and_rollback_restore_lost_entries() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_documents(3_000, 0).await;
+    running.create_index().await;
+    running.expect_rows(1, 3_000).await;
+    let outdated = running.entries().pop().unwrap();
+    merge(&running.node, "large", 2_999, 1, document(2, 0)).await;
+    let expected = running.entries();
+    let mut surplus = Batch::new();
+    surplus.put(Keyspace::Meta, outdated, "");
+    running.store.commit(surplus, Durability::Os).unwrap();
+    running.expect_rows(1, 2_999).await;
+
+    let mut loss = Batch::new();
+    loss.delete(Keyspace::Meta, expected[2_500].clone());
+    running.store.commit(loss.clone(), Durability::Os).unwrap();
+    running.scrub().await;
+    assert!(running.entries() == expected);
+    assert_eq!(running.metric("quorate_index_scrub_corrections_total"), Some(2.0));
+
+    running.store.commit(loss, Durability::Os).unwrap();
+    running.node.replica().roll_back().await.unwrap();
+    until("the index is rebuilt", async || running.entries() == expected).await;
+    running.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joiner_indexes_pages_that_it_could_have_ingested() {
+    let _cpu = cpu::shared().await;
+    let source = Running::with_documents(1_000, 10_000).await;
+    source.create_index().await;
+    source.expect_rows(1, 1_000).await;
+    let joiner = Machine::joining(&source).start_with(|store| store.enable_ingestion(|_, _| true)).await;
+    until("the joiner has all keys", async || joiner.keys() == 1_000).await;
+    until("the joiner has all entries", async || joiner.entries() == source.entries()).await;
+    source.stop().await;
+    joiner.finish().await;
+}
