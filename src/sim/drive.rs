@@ -239,7 +239,16 @@ impl fmt::Display for Report {
 /// # Errors
 /// If the build lacks `--cfg tokio_unstable`.
 pub fn run(options: &Options) -> Result<Report, CannotSimulate> {
-    simulate(options.seed, |time| drive(time, options.clone()))
+    simulate(options.seed, |time| drive(time, options.clone(), 0))
+}
+
+/// Like [`run`], but a quarter of the clients send their requests in batches.
+///
+/// # Errors
+/// If the build lacks `--cfg tokio_unstable`.
+#[cfg(feature = "unstable")]
+pub fn run_with_batches(options: &Options) -> Result<Report, CannotSimulate> {
+    simulate(options.seed, |time| drive(time, options.clone(), CLIENTS / 4))
 }
 
 /// Returns whether this fault can destroy data that a replica has flushed.
@@ -293,7 +302,7 @@ fn cloned_machines(cluster: &Cluster) -> BTreeSet<usize> {
     (cluster.setup().nodes..cluster.len()).collect()
 }
 
-async fn drive(time: SimTime, options: Options) -> Report {
+async fn drive(time: SimTime, options: Options, batching_clients: u32) -> Report {
     let seed = options.seed;
     let mut schedule = Schedule::generate(seed, &options.profile);
     let unflushed_acks = options.durability == Durability::Os;
@@ -322,7 +331,7 @@ async fn drive(time: SimTime, options: Options) -> Report {
         (runner.latest, runner.words) = (Some(latest), true);
     }
     let (started_at, tasks) = (time.now(), Tasks::default());
-    let mut all_done = spawn_clients(&options, &schedule, &runner, &tasks);
+    let mut all_done = spawn_clients(&options, batching_clients, &schedule, &runner, &tasks);
     let backs = RollbackLog::new(&cluster, &tasks);
     let (moved, mut moves) = tokio::sync::mpsc::channel::<ChurnStats>(1);
     if layouts {
@@ -422,6 +431,7 @@ async fn create_lww_bucket(cluster: &Cluster, bucket: &Bucket) {
 /// Spawns the clients. The returned channel closes when all have finished.
 fn spawn_clients(
     options: &Options,
+    batching_clients: u32,
     schedule: &Schedule,
     runner: &Runner,
     tasks: &Tasks,
@@ -449,10 +459,13 @@ fn spawn_clients(
         },
     );
     let (done, all_done) = tokio::sync::mpsc::channel::<()>(1);
-    for (client, steps) in plan.clients.into_iter().enumerate() {
+    for (client, steps) in (0..).zip(plan.clients) {
         let (runner, done) = (runner.clone(), done.clone());
         tasks.spawn(async move {
-            runner.client(u32::try_from(client).unwrap_or(u32::MAX), &steps).await;
+            match client < batching_clients {
+                true => runner.batching_client(client, &steps).await,
+                false => runner.client(client, &steps).await,
+            }
             drop(done);
         });
     }

@@ -10,6 +10,8 @@
 //!   against any `kv::Kv`).
 //! - **Verification**: [`history`] (recorded operations) and [`check`] (history checkers, also used on real clusters).
 
+#[cfg_attr(not(feature = "unstable"), allow(unreachable_pub, reason = "only tests need it exported"))]
+mod batcher;
 pub mod check;
 pub mod cluster;
 mod compat;
@@ -27,4 +29,6 @@ pub mod time;
 pub mod transport;
 pub mod workload;
 
+#[cfg(feature = "unstable")]
+pub use batcher::Batcher;
 pub use compat::*;

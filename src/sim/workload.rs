@@ -16,6 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
+use super::batcher::Batcher;
 use super::history::{Answered, Event, Invoke, Line, Recorder, Shown, Verb};
 use crate::kv::{ContextToken, Error, FloorToken, Kv, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use crate::kv::{SiblingView, Value};
@@ -26,6 +29,9 @@ use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Prefix of the keys stored in the [`Runner::latest`] bucket.
 const LWW_KEY_PREFIX: &str = "latest-";
+
+/// Number of steps that a batching client takes at once.
+const BATCH_STEPS: u32 = 20;
 
 /// Parameters for generating a workload.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -196,22 +202,44 @@ impl Runner {
         let mut memory = ClientState::default();
         for step in steps {
             self.clock.sleep(step.think).await;
-            match step.action {
-                Action::Read => drop(self.read(client, step, &mut memory).await),
-                Action::Blind => self.write(client, step, Some(step.element.clone()), None, &mut memory).await,
-                Action::Again => {
-                    let context = memory.cached_contexts.get(&step.key).cloned();
-                    self.write(client, step, Some(step.element.clone()), context, &mut memory).await;
-                }
-                Action::Union | Action::Modify | Action::Delete => {
-                    let Some(answer) = self.read(client, step, &mut memory).await else { continue };
-                    let value = match step.action {
-                        Action::Union => Some(union(&answer, &step.element)),
-                        Action::Delete => None,
-                        _ => Some(step.element.clone()),
-                    };
-                    self.write(client, step, value, memory.cached_contexts.get(&step.key).cloned(), &mut memory).await;
-                }
+            self.take_step(client, step, &mut memory).await;
+        }
+    }
+
+    /// Runs one client's steps in batches. Each position in a batch is a session, with a client number from 1,000 up.
+    pub(super) async fn batching_client(&self, client: u32, steps: &[Step]) {
+        let numbers = (0..BATCH_STEPS).map(|position| 1000 + client * BATCH_STEPS + position);
+        let mut sessions: Vec<_> = numbers.map(|number| (number, ClientState::default())).collect();
+        for batch in steps.chunks(sessions.len()) {
+            self.clock.sleep(batch.iter().map(|step| step.think).sum()).await;
+            let node = batch[0].node;
+            let batcher: Arc<dyn Kv> = Arc::new(Batcher::new(Arc::clone(&self.nodes), node, Arc::clone(&self.clock)));
+            let runner = Self { nodes: Arc::new(move |_| Some(Arc::clone(&batcher))), ..self.clone() };
+            let batch: Vec<_> = batch.iter().map(|step| Step { node, ..step.clone() }).collect();
+            let mut running = Vec::new();
+            for (step, (number, memory)) in batch.iter().zip(&mut sessions) {
+                running.push(runner.take_step(*number, step, memory));
+            }
+            join_all(running).await;
+        }
+    }
+
+    async fn take_step(&self, client: u32, step: &Step, memory: &mut ClientState) {
+        match step.action {
+            Action::Read => drop(self.read(client, step, memory).await),
+            Action::Blind => self.write(client, step, Some(step.element.clone()), None, memory).await,
+            Action::Again => {
+                let context = memory.cached_contexts.get(&step.key).cloned();
+                self.write(client, step, Some(step.element.clone()), context, memory).await;
+            }
+            Action::Union | Action::Modify | Action::Delete => {
+                let Some(answer) = self.read(client, step, memory).await else { return };
+                let value = match step.action {
+                    Action::Union => Some(union(&answer, &step.element)),
+                    Action::Delete => None,
+                    _ => Some(step.element.clone()),
+                };
+                self.write(client, step, value, memory.cached_contexts.get(&step.key).cloned(), memory).await;
             }
         }
     }
