@@ -67,6 +67,9 @@ pub(super) struct FileArgs {
     /// The text between the parts of a key that has several.
     #[arg(long, value_name = "TEXT", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
     pub(super) key_separator: String,
+    /// The CSV or TSV columns to store as numbers, such as price,stock. The decimal mark is a dot; an empty cell is null.
+    #[arg(long, value_name = "COLUMN", requires = "key")]
+    pub(super) number: Vec<String>,
     /// The array of rows in a JSON document, such as data or result.items. Default: detected.
     #[arg(long, value_name = "FIELD", value_parser = NonEmptyStringValueParser::new())]
     pub(super) rows: Option<String>,

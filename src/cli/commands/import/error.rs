@@ -37,6 +37,10 @@ pub(super) enum FileError {
          with --header-line. The candidates are:{candidates}"
     )]
     AmbiguousHeader { key: String, line: u64, candidates: HeaderCandidates },
+    #[error("--number names the column {name:?}, but the header has {header:?}")]
+    NoNumberColumn { name: String, header: String },
+    #[error("--number applies only to CSV and TSV; the fields of JSON keep their types")]
+    NumberForJson,
     #[error("the rows could be in any of {0:?}; choose one with --rows, where \".\" is the document itself")]
     AmbiguousRows(Vec<String>),
     #[error("line {line}: the document has no array {path:?}; check --rows")]
@@ -74,6 +78,8 @@ pub(crate) enum RowError {
     RepeatedHeader,
     #[error("the key {0:?} has spaces around it; remove them with --trim")]
     PaddedKey(String),
+    #[error("{column:?} must be a number such as -1234.5, without separators, units or leading zeros, got {cell:?}")]
+    NotNumber { column: String, cell: String },
     #[error("invalid JSON: {}", without_position(.0))]
     Json(#[from] serde_json::Error),
     #[error("the row must be a JSON object")]

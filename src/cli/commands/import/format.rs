@@ -36,6 +36,9 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
         (_, Some(_)) => FileFormat::Csv,
         _ => args.format.unwrap_or_else(|| detect_format(start)),
     };
+    if format != FileFormat::Csv && !args.number.is_empty() {
+        return Err(FileError::NumberForJson);
+    }
     let may_nest = args.rows.is_none() && args.format != Some(FileFormat::Jsonl) && start.starts_with('{');
     let detected = match &key {
         Some(_) if start.is_empty() => return Err(FileError::Empty),

@@ -37,24 +37,18 @@ impl KeySpec {
 
     /// Returns the positions of the key columns, if each has exactly this name.
     pub(super) fn exact_columns(&self, header: &[&str]) -> Option<Vec<usize>> {
-        self.resolve(|name| header.iter().position(|column| *column == name)).ok()
+        resolve(&self.names, |name| header.iter().position(|column| *column == name)).ok()
     }
 
-    /// Returns the positions of the key columns. A name matches exactly, or else one column that differs in case.
+    /// Returns the positions of the key columns.
     pub(super) fn columns(&self, header: &[&str]) -> Option<Vec<usize>> {
-        let find = |name: &str| {
-            let folded = name.trim().to_lowercase();
-            let mut similar = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded);
-            let exact = header.iter().position(|column| *column == name);
-            exact.or_else(|| similar.next().filter(|_| similar.next().is_none())).filter(|_| !folded.is_empty())
-        };
-        self.resolve(find).ok()
+        find_columns(&self.names, header).ok()
     }
 
     /// Returns the key of a JSON object.
     pub(super) fn of_object(&self, object: &str) -> Result<String, RowError> {
         let fields: Fields<'_> = serde_json::from_str(object)?;
-        let values = self.resolve(|path| field(&fields, path)).map_err(|missing| RowError::NoKey {
+        let values = resolve(&self.names, |path| field(&fields, path)).map_err(|missing| RowError::NoKey {
             key: missing.to_owned(),
             fields: fields.keys().take(LISTED_FIELDS).map(|name| excerpt(name)).collect(),
         })?;
@@ -78,22 +72,33 @@ impl KeySpec {
         }
         Ok(parts.join(separator))
     }
+}
 
-    /// Looks up each name, or returns the first that is missing. A name is split at commas only if it is missing itself.
-    fn resolve<T>(&self, find: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, &str> {
-        let mut found = Vec::new();
-        for name in &self.names {
-            match find(name) {
-                Some(whole) => found.push(whole),
-                None => {
-                    for part in name.split(',').map(str::trim) {
-                        found.push(find(part).ok_or(part)?);
-                    }
+/// Returns the positions of the named columns. A name matches exactly, or else one column that differs in case.
+pub(super) fn find_columns<'a>(names: &'a [String], header: &[&str]) -> Result<Vec<usize>, &'a str> {
+    let find = |name: &str| {
+        let folded = name.trim().to_lowercase();
+        let mut similar = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded);
+        let exact = header.iter().position(|column| *column == name);
+        exact.or_else(|| similar.next().filter(|_| similar.next().is_none())).filter(|_| !folded.is_empty())
+    };
+    resolve(names, find)
+}
+
+/// Looks up each name, or returns the first that is missing. A name is split at commas only if it is missing itself.
+fn resolve<T>(names: &[String], find: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, &str> {
+    let mut found = Vec::new();
+    for name in names {
+        match find(name) {
+            Some(whole) => found.push(whole),
+            None => {
+                for part in name.split(',').map(str::trim) {
+                    found.push(find(part).ok_or(part)?);
                 }
             }
         }
-        Ok(found)
     }
+    Ok(found)
 }
 
 /// Returns the field named `path`, or else the nested field to which its dots lead.

@@ -1,15 +1,16 @@
-//! Reads CSV and TSV rows as JSON objects of strings, in column order.
+//! Reads CSV and TSV rows as JSON objects of strings and numbers, in column order.
 
 use std::collections::BTreeSet;
 
 use csv::ByteRecord;
-use serde::Serializer;
+use serde::ser::{SerializeMap, Serializer};
+use serde_json::value::RawValue;
 
 use super::args::FileArgs;
 use super::error::{FileError, RowError};
 use super::header;
 use super::input::{Input, with_line_feeds};
-use super::key::KeySpec;
+use super::key::{KeySpec, find_columns};
 use super::row::{ParsedRow, Row, RowReader};
 use crate::cli::support::output::note;
 use crate::protocol::types::parse::excerpt;
@@ -25,6 +26,7 @@ pub(super) struct TableReader {
     fields: Vec<String>,
     key: KeySpec,
     key_columns: Vec<usize>,
+    number_columns: Vec<usize>,
     quoting: bool,
     trim: bool,
 }
@@ -42,6 +44,7 @@ impl TableReader {
             fields: Vec::new(),
             key,
             key_columns: Vec::new(),
+            number_columns: Vec::new(),
             quoting: !args.no_quotes,
             trim: args.trim,
         };
@@ -59,6 +62,8 @@ impl TableReader {
         let missing = FileError::Expected { line, expected: "a header with the key column" };
         let names: Vec<&str> = table.columns.iter().map(String::as_str).collect();
         table.key_columns = table.key.columns(&names).ok_or(missing)?;
+        let unknown = |name| FileError::NoNumberColumn { name: excerpt(name), header: excerpt(&names.join(",")) };
+        table.number_columns = find_columns(&args.number, &names).map_err(unknown)?;
         table.fields = field_names(&table.columns);
         Ok(table)
     }
@@ -105,7 +110,17 @@ impl TableReader {
         }
         let mut object = Vec::new();
         let stored = (0..expected).filter(|at| !(self.columns[*at].is_empty() && cells[*at].is_empty()));
-        serde_json::Serializer::new(&mut object).collect_map(stored.map(|at| (&self.fields[at], cells[at])))?;
+        let mut serializer = serde_json::Serializer::new(&mut object);
+        let mut map = serializer.serialize_map(None)?;
+        for at in stored {
+            let field = &self.fields[at];
+            if self.number_columns.contains(&at) {
+                map.serialize_entry(field, number(field, cells[at].trim())?)?;
+            } else {
+                map.serialize_entry(field, cells[at])?;
+            }
+        }
+        map.end()?;
         Row::from_json(&key, object)
     }
 }
@@ -114,6 +129,15 @@ impl RowReader for TableReader {
     fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError> {
         Ok(self.next_record()?.map(|line| (line, self.parse(line))))
     }
+}
+
+/// Returns a cell as a JSON number with the same digits, or as null if it is empty.
+fn number<'a>(column: &str, cell: &'a str) -> Result<&'a RawValue, RowError> {
+    if cell.is_empty() {
+        return Ok(RawValue::NULL);
+    }
+    let number = serde_json::from_str(cell).ok().filter(|_| cell.parse().is_ok_and(f64::is_finite));
+    number.ok_or_else(|| RowError::NotNumber { column: excerpt(column), cell: excerpt(cell) })
 }
 
 /// Trims the names and drops unnamed columns at the end, which spreadsheets often add.
