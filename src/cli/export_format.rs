@@ -9,13 +9,17 @@ use thiserror::Error;
 
 use crate::kv::admin::{BucketDetails, BucketView};
 use crate::kv::wire::{date, from_base64, to_base64};
-use crate::kv::{SiblingView, Value};
+use crate::kv::{IndexSpec, SiblingView, Value};
 use crate::node::Config;
+use crate::protocol::index::MAX_PER_BUCKET;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{InvalidKey, Key, Wall};
 
 /// The last line of a failed export, so that the file cannot be mistaken for a complete one.
 pub(crate) const INCOMPLETE_MARKER: &str = r#"{"error":"this export is incomplete"}"#;
+
+/// A bucket's indexes, by name.
+pub(crate) type IndexDefinitions = BTreeMap<String, IndexSpec>;
 
 /// One line of an export.
 #[derive(Serialize, Deserialize)]
@@ -85,7 +89,7 @@ impl LineTally {
     }
 }
 
-/// The settings that a bucket needs to hold the exported keys, where they differ from the defaults.
+/// The settings that a bucket needs to hold the exported keys, where they differ from the defaults, and its indexes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ExportedSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,10 +102,12 @@ pub(crate) struct ExportedSettings {
     max_object: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_siblings: Option<u32>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) indexes: IndexDefinitions,
 }
 
 impl ExportedSettings {
-    pub(crate) fn of(details: &BucketDetails) -> Self {
+    pub(crate) fn of(details: &BucketDetails, indexes: IndexDefinitions) -> Self {
         let bucket = &details.view;
         let usual = Config::default().node;
         let is_large = bucket.max_value > usual.max_value as u64 || bucket.max_object > usual.max_object as u64;
@@ -111,6 +117,7 @@ impl ExportedSettings {
             max_value: is_large.then_some(bucket.max_value),
             max_object: is_large.then_some(bucket.max_object),
             max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),
+            indexes,
         }
     }
 
@@ -132,6 +139,7 @@ impl ExportedSettings {
             max_value: Some(max_value),
             max_object: Some(max_object),
             max_siblings: Some(max_siblings),
+            indexes: IndexDefinitions::new(),
         }
     }
 
@@ -176,6 +184,8 @@ pub(crate) enum FieldError {
     Expiry,
     #[error("siblings must contain a value")]
     NoValue,
+    #[error("a bucket can have at most {MAX_PER_BUCKET} indexes")]
+    TooManyIndexes,
     #[error(transparent)]
     Key(#[from] InvalidKey),
 }

@@ -15,6 +15,7 @@ mod examples;
 mod faults;
 mod import;
 mod import_detection;
+mod indexes;
 mod lab;
 mod lab_regions;
 mod layouts;

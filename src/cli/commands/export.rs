@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::bucket::parse_bucket;
+use super::index::BucketIndexes;
 use super::keys::gap_line;
 use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::args::ConnectionArgs;
@@ -18,8 +19,8 @@ use crate::protocol::types::{Bucket, ObjectId};
 
 pub(super) const EXPORT: &str = "\
 Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times, and the
-bucket's mode. A Redis collection above max_value takes several lines. `quorate import` restores it. If too few replicas
-respond for any partition, the export stops with exit code 4.
+bucket's mode and indexes. A Redis collection above max_value takes several lines. `quorate import` restores it. If too
+few replicas respond for any partition, the export stops with exit code 4.
 
 Examples:
   quorate export towns >towns.jsonl
@@ -59,8 +60,9 @@ async fn write_keys(
     let failed = |error: Error| Failure::from_read_error(&error);
     let timeout = args.reach.timeout.max(ListOptions::default().timeout);
     let details = client.bucket_details(bucket, timeout).await.map_err(failed)?;
-    let (r, settings) =
-        (args.r.or(details.view.r.parse().ok()).unwrap_or(Level::Quorum), ExportedSettings::of(&details));
+    let r = args.r.or(details.view.r.parse().ok()).unwrap_or(Level::Quorum);
+    let indexes = BucketIndexes::new(client, bucket, timeout).definitions().await.map_err(failed)?;
+    let settings = ExportedSettings::of(&details, indexes);
     let prefix = args.prefix.unwrap_or_default().into();
     let mut pages =
         Pages::new(client, bucket.clone(), ListOptions { prefix, values: true, r, timeout, ..ListOptions::default() });
@@ -90,6 +92,9 @@ async fn write_keys(
         if !writer.flush()? {
             return Ok(());
         }
+    }
+    if count == 0 && !settings.indexes.is_empty() {
+        note("note: an export without keys is empty, so it lacks the bucket's indexes");
     }
     if writer.finish()? {
         note(&format!("{bucket}: {count} exported"));

@@ -7,6 +7,7 @@ use comfy_table::Cell;
 use serde_json::json;
 
 use super::bucket::parse_bucket;
+use super::index::QueryArgs;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::preview;
@@ -24,6 +25,9 @@ Prints one key per line, in byte order, with control characters escaped; -o json
 object per line. If too few replicas respond for some partitions, their keys are omitted, a note lists the partitions,
 and the exit code is 4. A range within one group of a bucket with group_by has no gaps: it fails as a whole.
 
+So does a query with --index, which prints each key with its term: the values of the indexed fields. A VALUE such as 5,
+-1.5, true or null is JSON, and any other text, such as open or 007, is a string. Write the string 5 as '\"5\"'.
+
 Examples:
   quorate keys greetings
   quorate keys carts --prefix 'JP/' --limit 100
@@ -32,7 +36,9 @@ Examples:
   quorate keys carts --count
   quorate ls carts/JP/                                    the same as --prefix JP/
   quorate keys carts --values -o json                     each key with its siblings' values
-  quorate keys carts -r quorum                            merge the keys of a quorum of replicas";
+  quorate keys carts -r quorum                            merge the keys of a quorum of replicas
+  quorate keys orders --index by-status --eq open --reverse --limit 20
+  quorate keys orders --index by-total --from 100 --below 200";
 
 /// Maximum number of keys requested per page.
 const PAGE_SIZE: usize = 1000;
@@ -52,7 +58,9 @@ pub(super) struct KeysArgs {
     /// List only the keys below this one, also with --reverse.
     #[arg(long, value_name = "KEY", requires = "bucket")]
     end: Option<String>,
-    /// List the highest key first.
+    #[command(flatten)]
+    query: QueryArgs,
+    /// List the highest key or term first.
     #[arg(long, requires = "bucket")]
     reverse: bool,
     /// Maximum number of keys. Default: all.
@@ -67,7 +75,7 @@ pub(super) struct KeysArgs {
     /// Write the exact bytes of each key to a pipe or file.
     #[arg(long)]
     raw: bool,
-    /// How many replicas must answer for each partition: a number, one, quorum, all. Default: the bucket's r within one group, and otherwise one.
+    /// How many replicas must answer for each partition: a number, one, quorum, all. Default: the bucket's r within one group or with --index, and otherwise one.
     #[arg(short, value_name = "R")]
     r: Option<Level>,
     #[command(flatten)]
@@ -82,7 +90,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let (mut left, mut count) = (args.limit.unwrap_or(u64::MAX), 0);
     let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
     let range = ListRange {
-        index: None,
+        index: args.query.parse()?.map(Box::new),
         start: args.start.unwrap_or_default().into(),
         end: args.end.map(Into::into),
         reverse: args.reverse,
@@ -98,7 +106,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let mut gaps = GapsSeen::default();
     while left > 0 {
         let page = client.fetch_page(&bucket, &range, &options, args.r).await;
-        let page = page.map_err(|error| Failure::from_read_error(&error))?;
+        let page = page.map_err(|error| args.query.failure(&error))?;
         let listed = page.keys.len();
         count += listed;
         if !args.count && !print_if_open(&render_range(page.keys, args.reach.output, args.raw)?)? {
@@ -139,12 +147,13 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
     print(list.buckets.iter().map(line).collect::<String>().as_bytes())
 }
 
-/// Like [`render_page`], with each key's context in JSON.
+/// Like [`render_page`], with each key's term, and its context in JSON.
 fn render_range(keys: Vec<RangeKey>, output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
-    match output {
-        Some(Format::Json) => json_lines(keys.iter().map(RangeKeyDocument::from)),
-        _ => render_page(&keys.into_iter().map(|key| key.view).collect::<Vec<_>>(), output, raw),
+    if output == Some(Format::Json) {
+        return json_lines(keys.iter().map(RangeKeyDocument::from));
     }
+    let terms: Vec<_> = keys.iter().map_while(|key| key.term.as_ref()).map(|term| json!(term).to_string()).collect();
+    render_rows(&keys.into_iter().map(|key| key.view).collect::<Vec<_>>(), &terms, output, raw)
 }
 
 fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<Vec<u8>, Failure> {
@@ -159,14 +168,20 @@ fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<
 
 /// Formats one page of keys for stdout.
 pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+    render_rows(keys, &[], output, raw)
+}
+
+/// Formats keys with their `terms`, which only a query has.
+fn render_rows(keys: &[KeyView], terms: &[String], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
     let mut text = Vec::new();
     let is_terminal = std::io::stdout().is_terminal();
     let show: fn(&[u8]) -> String = if is_terminal { preview } else { escaped };
     match output {
         Some(Format::Json) => return json_lines(keys.iter().map(KeyDocument::from)),
         Some(format) if !keys.is_empty() => {
-            let row = |key: &KeyView| {
+            let row = |(at, key): (usize, &KeyView)| {
                 let mut row = vec![Cell::new(show(key.key.as_bytes())), Cell::new(key.siblings)];
+                row.extend(terms.get(at).map(Cell::new));
                 if format == Format::Wide {
                     row.push(Cell::new(key.etag));
                 }
@@ -176,17 +191,19 @@ pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -
                 row
             };
             let mut header = vec!["KEY", "SIBLINGS"];
+            header.extend(terms.first().map(|_| "TERM"));
             if format == Format::Wide {
                 header.push("ETAG");
             }
             if keys[0].values.is_some() {
                 header.push("VALUE");
             }
-            text.extend_from_slice(table(&header, keys.iter().map(row).collect(), OutputStyle::stdout()).as_bytes());
+            let rows = keys.iter().enumerate().map(row).collect();
+            text.extend_from_slice(table(&header, rows, OutputStyle::stdout()).as_bytes());
         }
         Some(_) => {}
         None => {
-            for key in keys {
+            for (at, key) in keys.iter().enumerate() {
                 for chunk in key.key.as_bytes().utf8_chunks() {
                     let valid = match (is_terminal, raw) {
                         (true, _) => escape::field(chunk.valid()),
@@ -194,6 +211,10 @@ pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -
                         (false, true) => chunk.valid().into(),
                     };
                     text.extend(valid.as_bytes().iter().chain(chunk.invalid()));
+                }
+                if let Some(term) = terms.get(at) {
+                    text.push(b'\t');
+                    text.extend(escape::piped(term).as_bytes());
                 }
                 if key.values.is_some() {
                     // Writing to a `Vec` cannot fail.

@@ -18,6 +18,7 @@ mod fault;
 mod hints;
 mod hot;
 mod import;
+mod index;
 mod keys;
 mod lab;
 mod layout;
@@ -68,6 +69,7 @@ use fault::{FAULT, FaultArgs};
 use hints::{HINTS, HintsArgs};
 use hot::{HOT, HotArgs};
 use import::{IMPORT, ImportArgs};
+use index::{INDEX, IndexArgs};
 use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
@@ -151,9 +153,12 @@ enum Command {
     /// Resolve siblings by keeping one or writing a merged value.
     #[command(after_help = RESOLVE)]
     Resolve(ResolveArgs),
-    /// List or count the keys of a bucket, in byte order.
+    /// List or count the keys of a bucket, in byte order or by an index.
     #[command(after_help = KEYS, visible_alias = "ls")]
     Keys(KeysArgs),
+    /// Manage the indexes that find JSON values by their fields.
+    #[command(after_help = INDEX)]
+    Index(IndexArgs),
     /// Print the changes of a key or a bucket as they happen.
     #[command(after_help = WATCH)]
     Watch(WatchArgs),
@@ -290,6 +295,7 @@ impl Cli {
             Command::Import(args) => Box::pin(import::import(args)).await,
             Command::Export(args) => Box::pin(export::export(args)).await,
             Command::Keys(args) => Box::pin(keys::keys(args)).await,
+            Command::Index(args) => Box::pin(index::index(args)).await,
             Command::Watch(args) => Box::pin(watch::watch(args)).await,
             Command::Bucket(args) => Box::pin(bucket::bucket(args)).await,
             Command::Where(args) => Box::pin(objects::show_replicas(args)).await,

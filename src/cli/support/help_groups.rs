@@ -24,6 +24,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "import",
             "export",
             "bucket",
+            "index",
         ],
     ),
     ("Server", &["dev", "demo", "server", "config", "cert", "token"]),

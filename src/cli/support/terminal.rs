@@ -275,7 +275,7 @@ fn finish(mut table: Table, rows: Vec<Vec<Cell>>) -> String {
 pub(crate) fn state_cell(state: &str) -> Cell {
     match state {
         "-" => Cell::new(state),
-        "up" | "ok" | "idle" | "running" | "done" | "complete" => Cell::new(state).fg(Color::DarkGreen),
+        "up" | "ok" | "idle" | "running" | "done" | "complete" | "built" => Cell::new(state).fg(Color::DarkGreen),
         "down" | "not_serving" => Cell::new(state).fg(Color::DarkRed),
         other => Cell::new(other).fg(Color::DarkYellow),
     }

@@ -184,6 +184,18 @@ async fn backup_with_only_an_admin_token_file_names_the_missing_token() {
 }
 
 #[tokio::test]
+async fn import_needs_the_manage_right_only_for_missing_indexes() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = Site::new(1, &[TOKENS]);
+    site.create_token("app", "--read '*' --write '*'");
+    let site = site.start();
+    site.run("quorate index create carts by-n /n; quorate put carts k tea");
+    site.run("export QUORATE_TOKEN_FILE=app.token; quorate export carts >file; quorate import carts file");
+    site.assert_fails("quorate import copy file --token-file app.token", r#"index by-n on ["/n"]: unauthorized"#);
+    site.assert_prints("quorate get copy k", "tea");
+}
+
+#[tokio::test]
 async fn put_is_authorized_again_after_its_body_arrives() {
     let _cpu = crate::support::cpu::shared().await;
     let site = start();

@@ -17,11 +17,16 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 37] = [
+const NO_SUCCESS_CASE: [(&str, &str); 42] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("transaction", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("lock", "prints only the output of its command; see tests/cli/linearizable.rs"),
+    ("index", "would change the layouts of later cases; see tests/cli/indexes.rs"),
+    ("index create", "would change the layouts of later cases; see tests/cli/indexes.rs"),
+    ("index list", "would change the layouts of later cases; see tests/cli/indexes.rs"),
+    ("index show", "would change the layouts of later cases; see tests/cli/indexes.rs"),
+    ("index drop", "would change the layouts of later cases; see tests/cli/indexes.rs"),
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
     ("version", "changes with each release; see tests/cli/everyday.rs"),
     ("cert", "works on local files; see tests/cli/security"),
@@ -90,6 +95,10 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "incr stats visits 1.5"),
     expect_exit(2, "transaction bank transfer"),
     expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
+    expect_exit(2, "index create orders by-status"),
+    expect_exit(2, "index list ord/ers"),
+    expect_exit(2, "index show orders"),
+    expect_exit(2, "index drop orders"),
     expect_exit(2, "bench --reads 101"),
     expect_exit(0, "lab predict --preset disk -r 1,2 -w 1 --trials 1000"),
     expect_exit(2, "lab predict -r 4"),

@@ -27,6 +27,7 @@ pub(super) const HELP: &str = "\
 Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and
 expiry times. The cluster may have any size. A bucket that has keys needs --skip-existing or --overwrite; keys that the
 backup lacks always stay. Continue an interrupted restore with --skip-existing. TMPDIR needs room for the whole backup.
+Each bucket also gets the indexes that it had.
 With tokens, it needs --admin, and --read, --write and --manage on the buckets.
 
 Examples:
@@ -56,6 +57,9 @@ pub(super) struct RestoreArgs {
     /// Replace the values of keys that the backup also has.
     #[arg(long)]
     pub(super) overwrite: bool,
+    /// Do not create the backup's indexes.
+    #[arg(long)]
+    no_indexes: bool,
     /// Do not use this member's part, because it is damaged; may be repeated.
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     pub(super) without: Vec<String>,
@@ -163,9 +167,11 @@ impl FailedBuckets<'_> {
     }
 }
 
+/// Returns the buckets that have settings or indexes.
 fn configured(manifest: &Manifest) -> BTreeSet<Bucket> {
     let buckets = manifest.layout.spec().buckets.iter();
-    buckets.filter(|(_, settings)| settings.is_configured()).map(|(bucket, _)| bucket.clone()).collect()
+    let with_settings = buckets.filter(|(_, settings)| settings.is_configured()).map(|(bucket, _)| bucket);
+    with_settings.chain(manifest.layout.indexes().iter().map(|index| &index.bucket)).cloned().collect()
 }
 
 fn select(backup: &str, all: BTreeSet<Bucket>, only: Option<Bucket>) -> Result<BTreeSet<Bucket>, Failure> {
@@ -196,7 +202,10 @@ async fn restore_all(
             ..failure
         };
         Box::pin(target.warn_of_lower_fencing_tokens()).await;
-        let loaded = match target.prepare().await {
+        let prepared = target.prepare().await;
+        let indexed =
+            if prepared.is_ok() && !args.no_indexes { Box::pin(target.create_indexes()).await } else { Ok(()) };
+        let loaded = match prepared {
             Ok(view) => Box::pin(load(client, args, contents, target, &view)).await,
             Err(failure) => Err(failure),
         };
@@ -216,6 +225,9 @@ async fn restore_all(
             "conflicts": totals.conflicts,
             "rejected": totals.rejected,
         }));
+        if let Err(failure) = indexed {
+            failed.record(&target.bucket, failure).await?;
+        }
     }
     let names: Vec<_> = failed.failures.keys().map(Bucket::as_str).collect();
     if args.admin.reach.output == Some(Format::Json) {

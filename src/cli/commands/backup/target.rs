@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::restore::RestoreArgs;
 use crate::cli::backup::Manifest;
 use crate::cli::commands::import::has_keys;
+use crate::cli::commands::index::BucketIndexes;
 use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
@@ -167,6 +168,13 @@ impl<'a> Target<'a> {
         })?;
         note(&format!("note: created {bucket}"));
         Ok(view)
+    }
+
+    /// Gives the bucket the original's indexes.
+    pub(super) async fn create_indexes(&self) -> Result<(), Failure> {
+        let original = self.manifest.layout.indexes_of(&self.source);
+        let wanted = original.map(|index| (index.name.clone(), index.spec.clone())).collect();
+        BucketIndexes::new(self.client, &self.bucket, TIMEOUT).recreate(wanted).await
     }
 
     /// Returns the settings that the original had of its own, and the limits that exceed the `defaults` here.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::index::BucketIndexes;
 use crate::cli::config;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
@@ -143,7 +144,9 @@ async fn show(args: ShowArgs) -> Result<(), Failure> {
     if !details.view.configured {
         note(&format!("{bucket} is not configured: it has the cluster's defaults"));
     }
-    print_bucket(&details, args.reach.output)
+    // The settings are worth showing even if this second request fails.
+    let indexes = BucketIndexes::new(&client, &bucket, args.reach.timeout).definitions().await.unwrap_or_default();
+    print_bucket(&details, &indexes.into_keys().collect::<Vec<_>>(), args.reach.output)
 }
 
 async fn set(args: SetArgs) -> Result<(), Failure> {
@@ -161,7 +164,7 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
              `quorate layout skip`, or set the previous replica counts again",
         );
     }
-    print_bucket(&after, args.reach.output)
+    print_bucket(&after, &[], args.reach.output)
 }
 
 /// Applies the settings, retrying until `--wait` expires. `seen` is the bucket configuration last read.
@@ -281,10 +284,10 @@ fn report_change(view: &BucketView, done: &str) {
     }
 }
 
-fn print_bucket(details: &BucketDetails, format: Option<Format>) -> Result<(), Failure> {
+fn print_bucket(details: &BucketDetails, indexes: &[String], format: Option<Format>) -> Result<(), Failure> {
     match format {
         Some(Format::Json) => print(&json(details)?),
-        _ => print(render_bucket(details).as_bytes()),
+        _ => print(render_bucket(details, indexes).as_bytes()),
     }
 }
 

@@ -89,7 +89,7 @@ fn format_exact_size(bytes: u64) -> String {
     whole.map_or_else(|| "0B".into(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
-pub(super) fn render_bucket(details: &BucketDetails) -> String {
+pub(super) fn render_bucket(details: &BucketDetails, indexes: &[String]) -> String {
     let view = &details.view;
     let mut lines = details.cache.as_ref().map_or_else(|| store_settings(view), |cache| cache_settings(view, cache));
     lines.extend(details.group_by.clone().map(|delimiter| ("group_by", delimiter)));
@@ -103,6 +103,7 @@ pub(super) fn render_bucket(details: &BucketDetails) -> String {
     ];
     lines.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, true.to_string())));
     lines.extend(details.placement.iter().flat_map(|placement| placement_lines(view, placement)));
+    lines.extend((!indexes.is_empty()).then(|| ("indexes", indexes.join(" "))));
     let has_backing = details.cache.as_ref().is_some_and(|cache| cache.backing.is_some());
     render_settings(view, if has_backing { "from the backing bucket" } else { "the cluster's default" }, &lines)
 }
@@ -215,7 +216,7 @@ mod tests {
         assert_eq!(render_bucket_table(&buckets, false, plain), lines.join("\n") + "\n");
         assert!(render_bucket_table(&buckets, true, plain).lines().next().unwrap().ends_with("GENERATION"));
         assert!(render_bucket_table(&BucketList::default(), false, plain).starts_with("No buckets"));
-        let text = render_bucket(&details(BucketView { waits_for: vec!["n3".into()], ..view() }));
+        let text = render_bucket(&details(BucketView { waits_for: vec!["n3".into()], ..view() }), &[]);
         assert!(text.contains("r             quorum  (the cluster's default)\nw             all\n"), "{text}");
         assert!(text.contains("max_value     1KiB  (the"), "{text}");
         assert!(text.ends_with("layout 7 waits for n3\n"));

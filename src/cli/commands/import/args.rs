@@ -14,13 +14,14 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::parse;
 
 pub(in crate::cli) const IMPORT: &str = "\
-Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings. The format, delimiter,
-gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the exit code is then
-1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file. It replaces
-counters, sets and maps too. An export creates a bucket that has no settings, with the mode that it came from.
+Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings, except with --number. The
+format, delimiter, gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the
+exit code is then 1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file. It
+replaces counters, sets and maps too. An export creates its indexes, and a bucket that has no settings, with the mode
+that it came from.
 
 Examples:
-  quorate import towns data/cities.tsv --key key
+  quorate import towns data/cities.tsv --key key --number population
   quorate import users users.csv.gz --key id --dry-run
   quorate import orders page.json --rows data --key customer.id,number
   quorate import towns towns.jsonl                        restore the output of `quorate export`";
@@ -34,6 +35,9 @@ pub(in crate::cli) struct ImportArgs {
     /// Check the file and write nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Do not create the indexes of an export.
+    #[arg(long)]
+    pub(super) no_indexes: bool,
     /// Replicas that must acknowledge each write.
     #[arg(short, value_name = "W")]
     pub(super) w: Option<Level>,

@@ -121,9 +121,12 @@ async fn load_file<'a>(
     let ((report_settings, settings), (report_limits, limits)) = (oneshot::channel(), oneshot::channel());
     let limits_for = move |settings| report_settings.send(settings).ok().and_then(|()| limits.blocking_recv().ok());
     let parser = tokio::task::spawn_blocking(move || source::read(&file, max_object, limits_for, &progress, &sender));
+    let mut indexed = Ok(());
     // Otherwise the parser has failed, which is reported below.
-    if let Ok(settings) = settings.await {
+    if let Ok(mut settings) = settings.await {
+        let indexes = std::mem::take(&mut settings.indexes);
         target.adopt(&settings).await?;
+        indexed = target.adopt_indexes(indexes).await;
         let _ = report_limits.send(target.limits());
     }
     let loader = &loader_for(target.limits());
@@ -153,5 +156,6 @@ async fn load_file<'a>(
     let name = if args.file.path.as_os_str() == "-" { "stdin".into() } else { args.file.path.to_string_lossy() };
     parsed.map_err(|error| {
         Failure::new(Exit::Usage, format!("cannot read {name}: {error}"), "`quorate import --help` lists the options")
-    })
+    })?;
+    indexed
 }

@@ -4,6 +4,7 @@ use super::error::{FileError, RowError};
 use super::mergeable::is_part_of;
 use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, FieldError};
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
+use crate::protocol::index::MAX_PER_BUCKET;
 use crate::protocol::types::{Key, Wall};
 use crate::server::http::check_header_safe;
 
@@ -62,6 +63,9 @@ impl Row {
     }
 
     pub(super) fn from_export(exported: ExportedKey) -> Result<Self, FieldError> {
+        if exported.bucket.settings.indexes.len() > MAX_PER_BUCKET {
+            return Err(FieldError::TooManyIndexes);
+        }
         let mut row = Self {
             key: exported.key()?,
             versions: Vec::new(),

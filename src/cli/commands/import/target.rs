@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::args::ImportArgs;
 use super::source::Limits;
-use crate::cli::export_format::ExportedSettings;
+use crate::cli::commands::index::BucketIndexes;
+use crate::cli::export_format::{ExportedSettings, IndexDefinitions};
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
@@ -51,6 +52,21 @@ impl<'a> Target<'a> {
 
     pub(super) fn limits(&self) -> Limits {
         self.view.as_ref().map(Limits::of).unwrap_or_default()
+    }
+
+    /// Gives the bucket the indexes of an export.
+    pub(super) async fn adopt_indexes(&self, wanted: IndexDefinitions) -> Result<(), Failure> {
+        if self.args.no_indexes || self.view.is_none() {
+            return Ok(());
+        }
+        let indexes = BucketIndexes::new(self.client, self.bucket, self.timeout);
+        if !self.args.dry_run {
+            return indexes.recreate(wanted).await;
+        }
+        for (name, spec) in indexes.missing(wanted).await {
+            note(&format!("note: the import would try to create index {name:?} on {spec}"));
+        }
+        Ok(())
     }
 
     /// Gives the bucket the settings of an export, unless it has its own.
