@@ -64,6 +64,8 @@ pub(super) struct SuccessResponse {
     pub(super) body: Bytes,
     /// Whether the status is 304, which has no body.
     pub(super) is_not_modified: bool,
+    /// Whether the status is 201.
+    pub(super) is_created: bool,
     /// Whether another attempt of the same call may have been applied, or may still be.
     pub(super) other_attempt_may_apply: bool,
 }
@@ -230,8 +232,11 @@ pub(super) async fn send(
             query.append_pair("timeout", &format!("{}ms", time.as_millis().max(1)));
         }
     }
-    if url.query() == Some("") {
-        url.set_query(None);
+    match url.query() {
+        Some("") => url.set_query(None),
+        // The URL library writes a space as `+`, which a node refuses as ambiguous.
+        Some(query) if query.contains('+') => url.set_query(Some(&query.replace('+', "%20"))),
+        _ => {}
     }
     let mut builder = http.request(request.method.clone(), url);
     for (name, value) in &request.headers {
@@ -275,7 +280,8 @@ pub(super) async fn send(
     }
     let is_not_modified = status == StatusCode::NOT_MODIFIED && request.query.iter().any(|(name, _)| *name == "wait");
     if status.is_success() || is_not_modified {
-        Ok(SuccessResponse { headers, body: body.into(), is_not_modified, other_attempt_may_apply: false })
+        let is_created = status == StatusCode::CREATED;
+        Ok(SuccessResponse { headers, body: body.into(), is_not_modified, is_created, other_attempt_may_apply: false })
     } else {
         Err(Failure::Rejected(decode_error(status, &body)))
     }

@@ -34,6 +34,14 @@ impl Client {
         if let Some(end) = &range.end {
             request.param("end_b64", wire::to_base64(end));
         }
+        if let Some(query) = &range.index {
+            request.param("index", &query.name);
+            for (name, operands) in
+                [("eq", &query.eq[..]), ("from", query.from.as_slice()), ("below", query.below.as_slice())]
+            {
+                operands.iter().for_each(|operand| request.param(name, operand.to_string()));
+            }
+        }
         if range.reverse {
             request.param("reverse", "1");
         }

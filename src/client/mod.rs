@@ -31,8 +31,8 @@ use crate::kv::cache::CacheKv;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, Kv, ListOptions, ListRange, Outcome,
-    RangePage, ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, IndexKv, Kv, ListOptions, ListRange,
+    Outcome, RangePage, ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::kv::{ElementPage, Value};
 use crate::platform::env::{BoxFuture, Env};
@@ -54,6 +54,7 @@ mod first_responder;
 mod handle;
 mod health;
 mod identity;
+mod indexes;
 mod inherit;
 mod lists;
 mod liveness;
@@ -610,6 +611,10 @@ impl Kv for Client {
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(transaction::send(self, request))
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        Some(self)
     }
 
     fn as_watch(&self) -> Option<&dyn WatchKv> {

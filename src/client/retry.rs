@@ -92,7 +92,7 @@ impl Retry {
 
 /// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
 pub(crate) fn is_rate_limited(error: &Error) -> bool {
-    error.reason() == Some(ErrorReason::RateLimited) && error.outcome == Outcome::NotApplied
+    error.is_rate_limited()
 }
 
 /// Returns whether a retry could succeed soon. A full bucket is full on every node, a retry only gets older, and a

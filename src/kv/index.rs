@@ -6,7 +6,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, IndexQuery, ListCursor, ListOptions, ListRange, RangeKey};
+use super::{Error, ErrorCode, IndexQuery, Kv, ListCursor, ListOptions, ListRange, RangeKey};
 use crate::platform::env::BoxFuture;
 use crate::protocol::index::{IndexError, IndexScope, IndexSpec, MAX_ENTRY_BYTES, QueryBounds, check_name};
 use crate::protocol::ring::Index;
@@ -79,6 +79,14 @@ impl From<IndexError> for Error {
     fn from(error: IndexError) -> Self {
         Self::refused(ErrorCode::BadParameter, error.to_string())
     }
+}
+
+pub(crate) fn indexes_of(kv: &dyn Kv) -> Result<&dyn IndexKv, Error> {
+    kv.as_indexes().ok_or_else(no_indexes_error)
+}
+
+pub(super) fn no_indexes_error() -> Error {
+    Error::refused(ErrorCode::NotYet, "this Kv implementation has no secondary indexes")
 }
 
 pub(crate) fn unknown_index_error(bucket: &Bucket, name: &str) -> Error {

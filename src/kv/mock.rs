@@ -22,7 +22,7 @@ use crate::kv::admin::{
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
-    HandleError, KeyGap, Kv, ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, WriteAnswer,
+    HandleError, IndexKv, KeyGap, Kv, ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, WriteAnswer,
     WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
     requested_lifetime, views, writes_through_submit,
 };
@@ -38,6 +38,7 @@ use crate::protocol::types::{ActorId, Bucket, ObjectId, Setting, Stamp, Wall};
 mod atomic;
 mod buckets;
 mod changes;
+mod indexes;
 mod layouts;
 mod list;
 mod mergeable;
@@ -191,14 +192,15 @@ impl MockKv {
         self.state.lock()
     }
 
-    fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+    /// Counts a call, and fails it if an error is queued.
+    fn begin_call(&self) -> Result<MutexGuard<'_, State>, Error> {
         let mut state = self.state();
         state.calls += 1;
-        let failure = state.failures.pop_front();
-        if let Some((error, _)) = failure {
-            return Err(error);
-        }
-        self.read_from(&mut state, id, options)
+        state.failures.pop_front().map_or(Ok(state), |(error, _)| Err(error))
+    }
+
+    fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+        self.read_from(&mut *self.begin_call()?, id, options)
     }
 
     fn read_from(&self, state: &mut State, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
@@ -228,7 +230,7 @@ impl MockKv {
         Ok(opened.map(|(_, seen)| seen).unwrap_or_default())
     }
 
-    /// Makes every subsequent list page report these gaps.
+    /// Makes every subsequent list page report these gaps, and every query fail.
     pub fn leave_gaps(&self, gaps: Vec<KeyGap>) {
         self.state().gaps = gaps;
     }
@@ -363,6 +365,10 @@ impl Kv for MockKv {
         options: ListOptions,
     ) -> BoxFuture<'_, Result<RangePage, Error>> {
         Box::pin(async move { list::page(self, &bucket, &range, &options) })
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        Some(self)
     }
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {

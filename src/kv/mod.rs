@@ -47,6 +47,7 @@ mod near_cache;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod notifications;
 mod range;
+pub(crate) mod range_delete;
 mod reason;
 mod request;
 mod retry;

@@ -23,6 +23,12 @@ pub struct RangeKey {
 }
 
 impl RangeKey {
+    /// Returns the bytes of the key, its values and its term.
+    pub(crate) fn bytes(&self) -> usize {
+        let term = self.term.iter().flatten().map(|field| field.as_str().map_or(size_of::<f64>(), str::len));
+        self.view.key.as_bytes().len() + self.value_bytes() + term.sum::<usize>()
+    }
+
     pub(crate) fn value_bytes(&self) -> usize {
         self.view.values.iter().flatten().filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum()
     }
@@ -40,6 +46,15 @@ pub struct RangePage {
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,
+}
+
+impl RangePage {
+    /// Fails if the page omits a partition.
+    pub(super) fn without_gaps(self, bucket: &Bucket) -> Result<Self, Error> {
+        let Some(gap) = self.gaps.first() else { return Ok(self) };
+        let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
+        Err(Error { replicas: gap.replicas.clone().into(), ..Error::refused(ErrorCode::QuorumUnavailable, detail) })
+    }
 }
 
 impl From<KeyPage> for RangePage {

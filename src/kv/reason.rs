@@ -9,7 +9,7 @@ use serde::de::IntoDeserializer;
 use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, ReplicaReport};
+use super::{Error, ErrorCode, Outcome, ReplicaReport};
 
 /// Start of the message of an origin failure. Release 0.2.0 identifies them by it.
 const ORIGIN_FAILURE_PREFIX: &str = "cannot load from the origin: ";
@@ -152,6 +152,11 @@ impl Error {
     pub(crate) fn with_failed_condition(self, position: Option<usize>) -> Self {
         let entry = position.map(|position| Cause::FailedCondition(position).into_entry());
         Self { replicas: self.replicas.into_iter().chain(entry).collect(), ..self }
+    }
+
+    /// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
+    pub(crate) fn is_rate_limited(&self) -> bool {
+        self.reason() == Some(ErrorReason::RateLimited) && self.outcome == Outcome::NotApplied
     }
 
     pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {

@@ -287,7 +287,7 @@ impl<K: Kv> Session<K> {
 }
 
 /// A floor in the options is combined with the session's. A context in the options replaces the session's.
-/// Listings have no session guarantees: a page may omit keys this session has seen.
+/// Listings and queries have no session guarantees: a page may omit keys this session has seen.
 #[deny(clippy::missing_trait_methods)]
 impl<K: Kv> Kv for Session<K> {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {

@@ -73,7 +73,7 @@ pub(crate) fn change_pages(
     retrying(clock_of(&*kv), FeedReader { kv, bucket, options: options.with_wait(Duration::ZERO), wait })
 }
 
-fn clock_of(kv: &dyn Kv) -> Arc<dyn Clock> {
+pub(super) fn clock_of(kv: &dyn Kv) -> Arc<dyn Clock> {
     kv.as_watch().map_or_else(|| Arc::new(SystemClock::default()) as _, |watch| Arc::clone(&watch.watch_env().clock))
 }
 

@@ -3,6 +3,7 @@
 mod atomic;
 mod codec;
 mod error;
+mod index;
 mod load;
 mod lock;
 mod many;

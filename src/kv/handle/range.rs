@@ -1,13 +1,15 @@
-//! Reads the keys of a bucket in order.
+//! Reads the keys of a bucket in order, and deletes ranges of them.
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use bytes::Bytes;
 
-use super::{BucketHandle, Codec, HandleError};
-use crate::kv::{ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions};
-use crate::protocol::types::{Key, ListRange, ObjectId};
+use super::{BucketHandle, Codec, HandleError, is_single_replica, readable};
+use crate::kv::index::no_indexes_error;
+use crate::kv::range_delete::RangeDelete;
+use crate::kv::{BucketDefaults, ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions};
+use crate::protocol::types::{IndexQuery, Key, ListRange, ObjectId};
 
 /// Number of keys per request, unless the limit is lower.
 const PAGE_KEYS: usize = 1000;
@@ -20,10 +22,13 @@ pub struct ScanEntry<T> {
     pub key: Key,
     /// The values, newest first. There are several only after concurrent writes.
     pub values: Vec<T>,
+    /// In a [query](BucketHandle::query), the value of each indexed field. One of `values` has them.
+    pub term: Option<Vec<serde_json::Value>>,
     context: Option<ContextToken>,
 }
 
-/// The keys of a bucket, in byte order or in reverse, from [`BucketHandle::scan`].
+/// The keys of a bucket, in byte order or in reverse, from [`BucketHandle::scan`], or the rows of a
+/// [`BucketHandle::query`].
 ///
 /// It reads at the handle's level, and fails instead of leaving out the keys of unavailable replicas. Within one group of
 /// a bucket with `group_by`, it asks only that group's replicas.
@@ -63,6 +68,37 @@ impl<C> BucketHandle<C> {
             is_done: false,
         }
     }
+
+    /// Starts a query of a secondary index. Its rows are ordered by the indexed fields, and then by key. A key has one row
+    /// for each different term that its siblings or the elements of an array give it.
+    ///
+    /// ```
+    /// use quorate::indexes::{IndexQuery, IndexSpec};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let orders = quorate::BucketHandle::new(quorate::MockKv::default(), "orders")?.json();
+    /// orders.ensure_index("by-status", IndexSpec::new(["/status", "/placed"])).await?;
+    /// orders.put("a17", &serde_json::json!({"status": "open", "placed": 1200})).await?;
+    /// let newest = orders.query(IndexQuery::new("by-status").equal_to("open")).reverse().limit(20).entries().await?;
+    /// assert_eq!(newest[0].values[0]["placed"], 1200);
+    /// # Ok(()) }
+    /// ```
+    pub fn query(&self, query: IndexQuery) -> Scan<C> {
+        Scan { range: ListRange::default().with_index(query), ..self.scan("") }
+    }
+
+    /// Deletes the keys that begin with `prefix`, which must not be empty, and returns their number.
+    ///
+    /// It is not atomic: a key that is written meanwhile may remain, and after an error you can call it again. The
+    /// handle's timeout applies to each request, and a `max_rate` only slows it down.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, HandleError> {
+        self.scan(prefix).delete().await
+    }
+
+    /// Like [`delete_prefix`](Self::delete_prefix), for the keys from `start` up to but not including `end`.
+    pub async fn delete_range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Result<u64, HandleError> {
+        self.scan("").start(start).end(end).delete().await
+    }
 }
 
 impl<C: Codec> BucketHandle<C> {
@@ -81,6 +117,12 @@ impl<C: Codec> BucketHandle<C> {
 }
 
 impl<C> Scan<C> {
+    /// Keeps only the keys that begin with `prefix`. An index within groups needs one that names a group.
+    pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
+        self.prefix = Bytes::copy_from_slice(prefix.as_ref());
+        self
+    }
+
     /// Leaves out the keys below `start`.
     pub fn start(mut self, start: impl AsRef<[u8]>) -> Self {
         self.range.start = Bytes::copy_from_slice(start.as_ref());
@@ -114,22 +156,41 @@ impl<C> Scan<C> {
         Ok(keys)
     }
 
+    async fn delete(self) -> Result<u64, HandleError> {
+        let BucketHandle { kv, bucket, overrides, .. } = &self.handle;
+        let mut defaults = self.handle.write_defaults().await?;
+        defaults.w = overrides.write(defaults).w;
+        let mut listing = self.next_page(defaults);
+        // A handle tuned for fast reads must still delete its acknowledged writes.
+        if is_single_replica(listing.r) {
+            listing.r = readable(defaults.w);
+        }
+        let mut deletion = RangeDelete::new(&**kv, bucket.clone(), self.range, listing, defaults)?;
+        Box::pin(deletion.all()).await.map_err(|error| deletion.with_progress(error))?;
+        Ok(deletion.deleted)
+    }
+
+    fn next_page(&self, defaults: BucketDefaults) -> ListOptions {
+        let overrides = &self.handle.overrides;
+        ListOptions {
+            prefix: self.prefix.clone(),
+            limit: self.left.min(PAGE_KEYS),
+            cursor: self.cursor.clone(),
+            values: false,
+            r: overrides.read(defaults).r,
+            timeout: overrides.timeout.unwrap_or(ListOptions::default().timeout),
+            trace: None,
+        }
+    }
+
     async fn next_listed(&mut self, values: bool) -> Result<Option<RangeKey>, Error> {
         while self.page.is_empty() && !self.is_done && self.left > 0 {
-            let BucketHandle { kv, bucket, overrides, .. } = &self.handle;
-            let options = ListOptions {
-                prefix: self.prefix.clone(),
-                limit: self.left.min(PAGE_KEYS),
-                cursor: self.cursor.clone(),
-                values,
-                r: overrides.read(self.handle.defaults().await?).r,
-                timeout: overrides.timeout.unwrap_or(ListOptions::default().timeout),
-                trace: None,
-            };
-            let page = kv.list_range(bucket.clone(), self.range.clone(), options).await?;
-            if !page.gaps.is_empty() {
-                let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
-                return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+            let BucketHandle { kv, bucket, .. } = &self.handle;
+            let options = ListOptions { values, ..self.next_page(self.handle.defaults().await?) };
+            let page = kv.list_range(bucket.clone(), self.range.clone(), options).await?.without_gaps(bucket)?;
+            // An implementation that predates indexes ignores the query, and lists every key.
+            if self.range.index.is_some() && page.keys.iter().any(|row| row.term.is_none()) {
+                return Err(no_indexes_error());
             }
             self.left = self.left.saturating_sub(page.keys.len());
             self.is_done = page.cursor.is_none();
@@ -143,11 +204,11 @@ impl<C> Scan<C> {
 impl<C: Codec> Scan<C> {
     /// Returns the next entry, or `None` at the end. After a failed request, calling it again retries.
     pub async fn next(&mut self) -> Result<Option<ScanEntry<C::Item>>, HandleError> {
-        let Some(RangeKey { view, context, .. }) = self.next_listed(true).await? else { return Ok(None) };
+        let Some(RangeKey { view, context, term }) = self.next_listed(true).await? else { return Ok(None) };
         let name = String::from_utf8_lossy(view.key.as_bytes()).into_owned();
         let values = view.values.into_iter().flatten().filter_map(|sibling| sibling.value);
         let values = values.map(|value| BucketHandle::<C>::decode(&name, value.bytes)).collect::<Result<_, _>>()?;
-        Ok(Some(ScanEntry { key: view.key, values, context }))
+        Ok(Some(ScanEntry { key: view.key, values, term, context }))
     }
 
     /// Returns all remaining entries.

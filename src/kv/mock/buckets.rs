@@ -8,7 +8,8 @@ use crate::kv::defaults::parse_spec;
 use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
 use crate::protocol::causality::DriftRule;
-use crate::protocol::ring::{BucketKind, BucketSettings};
+use crate::protocol::ring::grouping::Delimiter;
+use crate::protocol::ring::{BucketKind, BucketSettings, Index};
 use crate::protocol::types::{Bucket, ObjectId};
 
 /// The settings of the configured buckets.
@@ -19,6 +20,8 @@ pub(super) struct MockBuckets {
     backing: BTreeMap<Bucket, Bucket>,
     /// The settings as they were given.
     documents: BTreeMap<Bucket, Settings>,
+    /// The indexes, by bucket and name.
+    pub(super) indexes: BTreeMap<(Bucket, String), Index>,
 }
 
 impl MockBuckets {
@@ -48,6 +51,9 @@ impl MockBuckets {
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
         let mut settings = BucketSettings { role: wanted.role, generation, ..current };
         settings.set_kind_code(kind);
+        if self.indexes_of(&bucket).next().is_some() {
+            settings.kind().check_indexable()?;
+        }
         settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
@@ -57,6 +63,18 @@ impl MockBuckets {
         self.documents.insert(bucket.clone(), document);
         self.settings.insert(bucket, (settings, values));
         Ok(())
+    }
+
+    pub(super) fn index(&self, bucket: &Bucket, name: &str) -> Option<&Index> {
+        self.indexes.get(&(bucket.clone(), name.to_owned()))
+    }
+
+    pub(super) fn indexes_of(&self, bucket: &Bucket) -> impl Iterator<Item = &Index> {
+        self.indexes.values().filter(move |index| index.bucket == *bucket)
+    }
+
+    pub(super) fn delimiter(&self, bucket: &Bucket) -> Option<u8> {
+        self.settings.get(bucket)?.0.delimiter().map(Delimiter::byte)
     }
 
     pub(super) fn document(&self, bucket: &Bucket) -> Settings {

@@ -1,9 +1,12 @@
 //! The mock's key listing.
 
-use super::{MockKv, atomic, read_quorum};
+use bytes::Bytes;
+
+use super::{MockKv, State, atomic, indexes, read_quorum};
 use crate::kv::convert::etag_of;
+use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
-use crate::kv::{Error, KeyView, LIST_BYTES, ListOptions, ListRange, RangeKey, RangePage, views};
+use crate::kv::{Error, KeyView, LIST_BYTES, ListCursor, ListOptions, ListRange, RangeKey, RangePage, views};
 use crate::protocol::types::{Bucket, ObjectId};
 
 pub(super) fn page(
@@ -12,42 +15,70 @@ pub(super) fn page(
     range: &ListRange,
     options: &ListOptions,
 ) -> Result<RangePage, Error> {
-    let mut state = mock.state();
-    state.calls += 1;
-    if let Some((error, _)) = state.failures.pop_front() {
-        return Err(error);
+    let state = mock.begin_call()?;
+    read_quorum(options.r)?;
+    let has_prefix = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
+    if let Some(query) = &range.index {
+        let index = state.buckets.index(bucket, &query.name).ok_or_else(|| unknown_index_error(bucket, &query.name))?;
+        let query = PageQuery::new(index, state.buckets.delimiter(bucket), query, range, options)?;
+        let rows = indexes::rows(&query, live_keys(mock, &state, &has_prefix));
+        return fill(&state, rows, options, |position| query.cursor_after(position)).without_gaps(bucket);
     }
     let after = range.resume_after(bucket, options)?;
-    read_quorum(options.r)?;
-    let now = state.wall;
-    let position_of = |id: &ObjectId| range.position_of(id.key.as_bytes().clone());
     let in_scope = |id: &ObjectId| {
         let key = id.key.as_bytes();
-        id.bucket == *bucket && key.starts_with(&options.prefix) && range.contains(key) && position_of(id) > after
+        has_prefix(id) && range.contains(key) && range.position_of(key.clone()) > after
     };
-    let objects = state.objects.iter().filter(|(id, _)| in_scope(id));
-    let objects = objects
-        .map(|(id, object)| (id, (views(object, now), etag_of(object, now), tokens_of(&mock.keys, id, 0, object).0)));
+    let mut keys =
+        live_keys(mock, &state, &in_scope).map(|key| (range.position_of(key.view.key.as_bytes().clone()), key));
+    let rows = std::iter::from_fn(|| if range.reverse { keys.next_back() } else { keys.next() });
+    Ok(fill(&state, rows, options, |position| range.cursor_after(bucket, &options.prefix, position)))
+}
+
+/// Returns the keys of one bucket that have a value, in order and with their values.
+pub(super) fn live_keys(
+    mock: &MockKv,
+    state: &State,
+    in_scope: &dyn Fn(&ObjectId) -> bool,
+) -> impl DoubleEndedIterator<Item = RangeKey> {
+    let now = state.wall;
+    let objects = state.objects.iter().filter(move |(id, _)| in_scope(id));
+    let objects = objects.map(move |(id, object)| {
+        (id, (views(object, now), etag_of(object, now), tokens_of(&mock.keys, id, 0, object).0))
+    });
     // A bucket has either objects or registers, so the keys stay in order.
-    let registers = state.registers.iter().filter(|(id, _)| in_scope(id));
-    let registers = registers.filter_map(|(id, register)| Some((id, atomic::listed(register, now)?)));
-    let mut listed = objects.chain(registers).filter(|(_, (shown, ..))| !shown.is_empty());
+    let registers = state.registers.iter().filter(move |(id, _)| in_scope(id));
+    let registers = registers.filter_map(move |(id, register)| Some((id, atomic::listed(register, now)?)));
+    objects.chain(registers).filter(|(_, (shown, ..))| !shown.is_empty()).map(|(id, (mut shown, etag, context))| {
+        let siblings = u32::try_from(shown.len()).unwrap_or(u32::MAX);
+        shown.retain(|sibling| sibling.value.is_some());
+        let view = KeyView { key: id.key.clone(), etag, siblings, values: Some(shown) };
+        RangeKey { view, context: Some(context), term: None }
+    })
+}
+
+/// Builds a page from the first rows, each of which comes with its position.
+fn fill(
+    state: &State,
+    rows: impl IntoIterator<Item = (Bytes, RangeKey)>,
+    options: &ListOptions,
+    cursor_after: impl FnOnce(Bytes) -> ListCursor,
+) -> RangePage {
     let mut page = RangePage { gaps: state.gaps.clone(), layout: 1, ..RangePage::default() };
     let mut bytes = 0;
     let mut last = None;
-    while let Some((id, (shown, etag, context))) = if range.reverse { listed.next_back() } else { listed.next() } {
+    for (position, mut key) in rows {
         if page.keys.len() >= options.limit || bytes >= LIST_BYTES {
-            page.cursor = last.map(|last| range.cursor_after(bucket, &options.prefix, position_of(last)));
+            page.cursor = last.map(cursor_after);
             break;
         }
-        let siblings = u32::try_from(shown.len()).unwrap_or(u32::MAX);
-        let live: Vec<_> = shown.into_iter().filter(|sibling| sibling.value.is_some()).collect();
-        let values = options.values.then_some(live);
-        let sizes = values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
-        bytes += id.key.as_bytes().len() + sizes.map(|value| value.bytes.len()).sum::<usize>();
-        let view = KeyView { key: id.key.clone(), etag, siblings, values };
-        page.keys.push(RangeKey { view, context: options.values.then_some(context), term: None });
-        last = Some(id);
+        if !options.values {
+            key.view.values = None;
+            key.context = None;
+        }
+        bytes += key.bytes();
+        page.keys.push(key);
+        last = Some(position);
     }
-    Ok(page)
+    page
 }

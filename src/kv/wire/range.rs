@@ -1,10 +1,12 @@
 //! The JSON of a listing, which adds contexts to the released [`KeyDocument`] and [`PageDocument`](super::PageDocument).
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::KeyDocument;
-use crate::kv::{ContextToken, KeyGap, ListCursor, RangeKey};
+use crate::kv::{ContextToken, IndexStatus, KeyGap, ListCursor, RangeKey};
 
 /// A key in a list, as JSON.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -17,8 +19,18 @@ pub(crate) struct RangeKeyDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     context: Option<ContextToken>,
     /// With `index`: the value of each indexed field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    term: Option<Vec<serde_json::Value>>,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "exact_term")]
+    term: Option<Vec<Value>>,
+}
+
+/// Parses a term. `serde_json` may round a number to its neighbour, which would not match as an operand.
+fn exact_term<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Value>>, D::Error> {
+    let parse = |json: &str| match (serde_json::from_str::<Value>(json), json.parse::<f64>()) {
+        (Ok(value), _) if !value.is_f64() => Ok(value),
+        (_, number) => number.map(Value::from).map_err(de::Error::custom),
+    };
+    let fields = Option::<Vec<Box<RawValue>>>::deserialize(deserializer)?;
+    fields.map(|fields| fields.iter().map(|field| parse(field.get())).collect()).transpose()
 }
 
 impl From<&RangeKey> for RangeKeyDocument {
@@ -49,4 +61,11 @@ pub(crate) struct RangePageDocument {
     pub(crate) gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub(crate) layout: u64,
+}
+
+/// The secondary indexes of a bucket.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct IndexList {
+    /// The indexes, in the order of their names.
+    pub(crate) indexes: Vec<IndexStatus>,
 }

@@ -11,8 +11,8 @@ use crate::kv::cache::CacheRead;
 use crate::kv::transaction::{KeyOperation, TransactionAnswer, TransactionRequest};
 use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
-    ChangePage, Condition, ElementPage, ListCursor, ListOptions, ListRange, Patch, RangePage, ReadAnswer, ReadOptions,
-    SiblingView, WriteAnswer, WriteRequest,
+    ChangePage, Condition, ElementPage, ListCursor, ListOptions, ListRange, Patch, RangeKey, RangePage, ReadAnswer,
+    ReadOptions, SiblingView, WriteAnswer, WriteRequest,
 };
 use crate::node::state::NodeState;
 use crate::platform::metrics::OutcomeLabel;
@@ -134,7 +134,7 @@ impl Response for WriteAnswer {
 
 impl Response for RangePage {
     fn bytes(&self) -> usize {
-        self.keys.iter().map(|key| key.view.key.as_bytes().len() + bytes_of(key.view.values.iter().flatten())).sum()
+        self.keys.iter().map(RangeKey::bytes).sum()
     }
 }
 

@@ -1,0 +1,103 @@
+//! The mock's secondary indexes. It stores only their definitions, and derives the entries for each page.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{ACTOR, MockKv, START, State};
+use crate::kv::index::{PageQuery, unknown_index_error};
+use crate::kv::{
+    BuildState, Error, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey, Value, payload_of,
+};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::{MergeRules, NodeClock, Object, Supersedes, Write, write};
+use crate::protocol::index::{EntryCodec, IndexError, IndexId, MAX_PER_BUCKET, MAX_PER_CLUSTER, Skipped, check_name};
+use crate::protocol::ring::Index;
+use crate::protocol::types::{Bucket, Stamp};
+
+/// Returns the rows of a query among `keys`, which must have their values, by position.
+pub(super) fn rows(query: &PageQuery<'_>, keys: impl Iterator<Item = RangeKey>) -> BTreeMap<Bytes, RangeKey> {
+    let mut rows = BTreeMap::new();
+    for key in keys {
+        for entry in entries(&query.bounds.codec, &key, &mut Skipped::default()) {
+            let position = query.bounds.entries.position_of(entry.into());
+            let row = query.row_at(&position, key.clone()).filter(|_| position > query.after);
+            rows.extend(row.map(|row| (position, row)));
+        }
+    }
+    rows
+}
+
+fn entries(codec: &EntryCodec, key: &RangeKey, skipped: &mut Skipped) -> Vec<Vec<u8>> {
+    let objects = key.view.values.iter().flatten().map(|sibling| object_of(sibling.value.clone()));
+    objects.flat_map(|object| codec.entries(key.view.key.as_bytes(), &object, skipped)).collect()
+}
+
+/// Wraps a value in an object, which the mock does not have for a linearizable key.
+fn object_of(value: Option<Value>) -> Object {
+    let only = Write { payload: payload_of(value, START), supersedes: Supersedes::Seen, request: None };
+    let reading = NodeClock::starting_after(Stamp::at(START)).next(START);
+    write(&Object::new(), only, ACTOR, reading, Stamp::default(), &MergeRules::default()).object
+}
+
+fn create(state: &mut State, bucket: Bucket, name: String, spec: IndexSpec) -> Result<bool, IndexError> {
+    let buckets = &mut state.buckets;
+    check_name(&name)?;
+    spec.check()?;
+    match buckets.index(&bucket, &name) {
+        Some(existing) if existing.spec == spec => return Ok(false),
+        Some(existing) => return Err(IndexError::Differs { name, existing: existing.spec.clone() }),
+        None => buckets.kind(&bucket).check_indexable()?,
+    }
+    if spec.scope == IndexScope::Group && buckets.delimiter(&bucket).is_none() {
+        return Err(IndexError::NoGroups);
+    }
+    if buckets.indexes_of(&bucket).count() >= MAX_PER_BUCKET || buckets.indexes.len() >= MAX_PER_CLUSTER {
+        return Err(IndexError::TooMany);
+    }
+    buckets.indexes.insert((bucket.clone(), name.clone()), Index { bucket, name, id: IndexId(state.calls), spec });
+    Ok(true)
+}
+
+fn status_of(mock: &MockKv, state: &State, index: &Index) -> IndexStatus {
+    let codec = EntryCodec::new(&index.spec, None);
+    let mut skipped = Skipped::default();
+    for key in super::list::live_keys(mock, state, &|id| id.bucket == index.bucket) {
+        entries(&codec, &key, &mut skipped);
+    }
+    let built = |node: &str| IndexProgress {
+        node: node.into(),
+        state: BuildState::Built,
+        percent: 100,
+        not_indexed: skipped.values,
+    };
+    let IndexSpec { fields, scope } = index.spec.clone();
+    IndexStatus { name: index.name.clone(), fields, scope, ready: true, members: ["a", "b", "c"].map(built).into() }
+}
+
+impl IndexKv for MockKv {
+    fn create_index(
+        &self,
+        bucket: Bucket,
+        name: String,
+        spec: IndexSpec,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move { Ok(create(&mut *self.begin_call()?, bucket, name, spec)?) })
+    }
+
+    fn indexes(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<Vec<IndexStatus>, Error>> {
+        Box::pin(async move {
+            let state = self.begin_call()?;
+            Ok(state.buckets.indexes_of(&bucket).map(|index| status_of(self, &state, index)).collect())
+        })
+    }
+
+    fn drop_index(&self, bucket: Bucket, name: String, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let dropped = self.begin_call()?.buckets.indexes.remove(&(bucket.clone(), name.clone()));
+            dropped.map(drop).ok_or_else(|| unknown_index_error(&bucket, &name))
+        })
+    }
+}

@@ -1,0 +1,219 @@
+//! Deletes the keys of a prefix or range: lists a page, and deletes each of its keys with all siblings.
+//!
+//! A cursor passes a listed key only once its delete is acknowledged, or a read has found it without a value. A key that
+//! is written meanwhile may remain. Each delete is a request to the [`Kv`], so sessions and near caches see it.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::near_cache::is_single_replica;
+use super::streams::clock_of;
+use super::{
+    BucketDefaults, ContextToken, Error, ErrorCode, ErrorReason, KeyView, Kv, ListCursor, ListOptions, ListRange,
+    Outcome, RangePage, ReadOptions, RepairMode, WriteOptions,
+};
+use crate::platform::env::{BoxFuture, Clock};
+use crate::platform::request::{Metering, RequestContext};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Mono, ObjectId};
+
+/// Number of keys that are deleted at once.
+const CONCURRENCY: usize = 32;
+/// Delay after a refusal by a `max_rate`.
+const RATE_DELAY: Duration = Duration::from_millis(100);
+
+/// A deletion in progress.
+pub(crate) struct RangeDelete<'a> {
+    kv: &'a dyn Kv,
+    clock: Arc<dyn Clock>,
+    bucket: Bucket,
+    range: ListRange,
+    listing: ListOptions,
+    is_linearizable: bool,
+    /// The end of a single page's time. Without one, each request has the listing's timeout.
+    deadline: Option<Mono>,
+    w: Level,
+    sloppy: bool,
+    /// Whether to delete without reading a context, even if the bucket refuses that.
+    pub(crate) is_blind: bool,
+    /// The number of acknowledged deletes so far.
+    pub(crate) deleted: u64,
+}
+
+impl<'a> RangeDelete<'a> {
+    /// Prepares to read at the level of `listing`, and to write at that of `defaults`. Refuses bounds that leave no key
+    /// out, so that an unset variable cannot empty the bucket.
+    pub(crate) fn new(
+        kv: &'a dyn Kv,
+        bucket: Bucket,
+        range: ListRange,
+        listing: ListOptions,
+        defaults: BucketDefaults,
+    ) -> Result<Self, Error> {
+        let has_start = !matches!(*range.start, [] | [0]);
+        let has_end = range.end.iter().flatten().any(|byte| *byte < u8::MAX);
+        if listing.prefix.is_empty() && !has_start && !has_end {
+            let detail = format!(
+                "a delete needs a prefix, start or end that leaves some keys out; to delete every key, run `quorate \
+                 bucket purge {bucket}`"
+            );
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        Ok(Self {
+            kv,
+            clock: clock_of(kv),
+            bucket,
+            range,
+            listing,
+            is_linearizable: defaults.max_clock_drift.is_some(),
+            deadline: None,
+            w: defaults.w,
+            sloppy: defaults.sloppy,
+            is_blind: false,
+            deleted: 0,
+        })
+    }
+
+    /// Deletes all pages, however long a `max_rate` makes that take. An error has the outcome of the key that failed.
+    pub(crate) async fn all(&mut self) -> Result<(), Error> {
+        while let Some(cursor) = self.delete_page().await? {
+            self.listing.cursor = Some(cursor);
+        }
+        Ok(())
+    }
+
+    /// Deletes one page within the listing's timeout, and returns the cursor of the next. The page ends early if time
+    /// runs short or a later key is refused, so an error with the outcome "not applied" has deleted nothing.
+    #[cfg(feature = "http")]
+    pub(crate) async fn one_page(&mut self) -> Result<Option<ListCursor>, Error> {
+        self.deadline = Some(self.clock.now() + self.listing.timeout);
+        self.delete_page().await
+    }
+
+    /// Converts the error of one key into that of the whole deletion.
+    pub(crate) fn with_progress(&self, error: Error) -> Error {
+        if self.deleted == 0 {
+            return error;
+        }
+        let detail = format!("stopped after deleting {} of the keys: {}", self.deleted, error.detail);
+        Error { outcome: Outcome::Unknown, detail, ..error }
+    }
+
+    async fn delete_page(&mut self) -> Result<Option<ListCursor>, Error> {
+        let RangePage { keys, cursor, .. } = self.list().await?;
+        let (first, others) = keys.split_at(keys.len().min(1));
+        let mut done = 0;
+        // The first key goes alone, because no cursor can stand before it.
+        for group in once(first).chain(others.chunks(CONCURRENCY)) {
+            // The listing has paid for that key, so a page makes progress under any `max_rate`.
+            let metering = if done == 0 { Metering::Admitted } else { Metering::New };
+            let results = join_all(group.iter().map(|key| self.delete_key(&key.view, metering))).await;
+            self.deleted += results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
+            done += results.iter().take_while(|result| result.is_ok()).count();
+            let errors = results.into_iter().filter_map(Result::err);
+            match errors.min_by_key(|error| error.outcome == Outcome::NotApplied) {
+                Some(error) if error.outcome == Outcome::NotApplied && done > 0 && self.deadline.is_some() => break,
+                Some(error) => return Err(error),
+                None if done > 1 && self.is_late() => break,
+                None => {}
+            }
+        }
+        if done == keys.len() {
+            return Ok(cursor);
+        }
+        let position = self.range.position_of(keys[done - 1].view.key.as_bytes().clone());
+        Ok(Some(self.range.cursor_after(&self.bucket, &self.listing.prefix, position)))
+    }
+
+    async fn list(&self) -> Result<RangePage, Error> {
+        let list = |left| {
+            let timeout = if self.deadline.is_some() { left / 2 } else { left };
+            self.kv.list_range(self.bucket.clone(), self.range.clone(), ListOptions { timeout, ..self.listing.clone() })
+        };
+        self.send(Metering::New, list).await.map_err(not_applied)?.without_gaps(&self.bucket)
+    }
+
+    /// Returns `false` if the key no longer has a value. Only its first request counts against a `max_rate`.
+    async fn delete_key(&self, listed: &KeyView, mut metering: Metering) -> Result<bool, Error> {
+        let id = ObjectId::new(self.bucket.clone(), listed.key.clone());
+        // In a linearizable bucket a context is a condition, and a read would load a whole collection.
+        if self.is_blind || self.is_linearizable {
+            match self.delete(&id, None, metering).await {
+                Err(error) if error.code == ErrorCode::ContextRequired && !self.is_blind => {
+                    metering = Metering::Admitted
+                }
+                result => return result.map(|()| true),
+            }
+        }
+        let Some(context) = self.read_context(&id, metering).await? else { return Ok(false) };
+        match self.delete(&id, Some(context), Metering::Admitted).await {
+            // A busy counter has outrun the context. Without one, the node reads and retries by itself.
+            Err(error)
+                if error.reason() == Some(ErrorReason::ContextOutdated) && error.outcome == Outcome::NotApplied =>
+            {
+                self.delete(&id, None, Metering::Admitted).await?;
+            }
+            result => result?,
+        }
+        Ok(true)
+    }
+
+    async fn read_context(&self, id: &ObjectId, metering: Metering) -> Result<Option<ContextToken>, Error> {
+        let r = if self.is_linearizable { Level::Quorum } else { self.listing.r };
+        let options = ReadOptions {
+            r,
+            // A near cache passes a read on if it names a mode.
+            repair: is_single_replica(r).then_some(RepairMode::Async),
+            sloppy: self.sloppy || self.w == Level::Any,
+            trace: self.listing.trace,
+            ..ReadOptions::default()
+        };
+        let read = |timeout| self.kv.get(id.clone(), ReadOptions { timeout, ..options.clone() });
+        let found = self.send(metering, read).await.map_err(|error| with_key(id, not_applied(error)))?;
+        Ok((!found.siblings.is_empty()).then_some(found.context))
+    }
+
+    async fn delete(&self, id: &ObjectId, context: Option<ContextToken>, metering: Metering) -> Result<(), Error> {
+        let trace = self.listing.trace;
+        let options = WriteOptions { w: self.w, sloppy: self.sloppy, context, trace, ..WriteOptions::default() };
+        let delete = |timeout| self.kv.delete(id.clone(), WriteOptions { timeout, ..options.clone() });
+        self.send(metering, delete).await.map(drop).map_err(|error| with_key(id, error))
+    }
+
+    /// Sends a request with its timeout, and again while a `max_rate` refuses it. Only a node in this process sees
+    /// `metering`.
+    async fn send<T>(
+        &self,
+        metering: Metering,
+        request: impl Fn(Duration) -> BoxFuture<'a, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        loop {
+            let context = RequestContext { metering, ..RequestContext::current() };
+            match context.scope(request(self.time_left().max(self.listing.timeout / 8))).await {
+                Err(error) if error.is_rate_limited() && !self.is_late() => {}
+                result => return result,
+            }
+            self.clock.sleep(RATE_DELAY.min(self.time_left() / 4)).await;
+        }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.map_or(self.listing.timeout, |deadline| deadline.since(self.clock.now()))
+    }
+
+    /// Returns whether the rest of the time must be left to the requests in flight.
+    fn is_late(&self) -> bool {
+        self.time_left() < self.listing.timeout / 2
+    }
+}
+
+fn not_applied(read_error: Error) -> Error {
+    Error { outcome: Outcome::NotApplied, ..read_error }
+}
+
+fn with_key(id: &ObjectId, error: Error) -> Error {
+    Error { detail: format!("cannot delete {id}: {}", error.detail), ..error }
+}
