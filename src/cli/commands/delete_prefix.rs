@@ -2,24 +2,20 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use indicatif::HumanCount;
 use serde_json::json;
 
 use super::bucket::parse_bucket;
 use super::keys::{gap_line, render_page};
-use super::objects::send_write;
 use crate::cli::support::args::{DeleteArgs, Format};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::{Levels, overwrites_without_context};
+use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
-use crate::kv::{KeyView, ListOptions, Pages, WriteOptions};
-use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, ObjectId};
+use crate::kv::range_delete::RangeDelete;
+use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListOptions, ListRange, Pages};
+use crate::protocol::types::Bucket;
 
-/// Number of deletes in flight.
-const CONCURRENCY: usize = 32;
 /// Minimum timeout of a request, because one slow request would stop the whole deletion.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -27,7 +23,7 @@ struct Deletion {
     client: Client,
     bucket: Bucket,
     listing: ListOptions,
-    levels: Levels,
+    defaults: BucketDefaults,
     blind: bool,
 }
 
@@ -47,7 +43,7 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
             &format!("delete all keys with the prefix {prefix:?} from {bucket} (now {})?", key_count(found)),
             args.yes,
         )?;
-        deletion.delete_all(&mut deleted).await.map_err(|failure| with_deleted_count(deleted, failure))?;
+        deleted = deletion.delete_all().await?;
     }
     match (is_json, args.dry_run) {
         (true, dry_run) => print(&json(&json!({ "matched": found, "deleted": deleted, "dry_run": dry_run }))?)?,
@@ -66,20 +62,15 @@ impl Deletion {
             return Err(Failure::new(Exit::Usage, "--prefix is empty", next));
         }
         let levels = Levels::for_write(args.write.r, args.write.w, args.write.consistency, args.write.sloppy);
-        let (client, timeout) = (
-            levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits()),
-            args.reach.timeout.max(MIN_TIMEOUT),
-        );
-        let r = match levels.read_level() {
-            Some(r) => r,
-            None => {
-                let settings =
-                    client.bucket(&bucket, timeout).await.map_err(|error| Failure::from_read_error(&error))?;
-                settings.r.parse().unwrap_or(Level::Quorum)
-            }
-        };
+        let client = client(&args.reach, |_| {})?.outwaiting_rate_limits();
+        let timeout = args.reach.timeout.max(MIN_TIMEOUT);
+        let mut defaults =
+            client.bucket_defaults(bucket.clone(), timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+        defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);
+        defaults.sloppy |= levels.write_options(timeout).sloppy;
+        let r = levels.read_level().unwrap_or(defaults.r);
         let listing = ListOptions { prefix: prefix.to_owned().into(), r, timeout, ..ListOptions::default() };
-        Ok(Self { client, bucket, listing, levels, blind: args.write.blind })
+        Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
 
     fn pages(&self) -> Pages<'_> {
@@ -87,33 +78,18 @@ impl Deletion {
     }
 
     /// Lists the keys again, so that memory does not grow with their number. Stops at the first failure.
-    async fn delete_all(&self, deleted: &mut u64) -> Result<(), Failure> {
-        let mut pages = self.pages();
-        while let Some(keys) = next_keys(&mut pages).await? {
-            for group in keys.chunks(CONCURRENCY) {
-                let results = join_all(group.iter().map(|listed| self.delete(listed))).await;
-                *deleted += results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
-                // An unknown outcome takes precedence, because scripts take other exit codes to mean "not applied".
-                let failures = results.into_iter().filter_map(Result::err);
-                failures.min_by_key(|failure| failure.exit != Exit::Unknown).map_or(Ok(()), Err)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Deletes all siblings of a key. Returns `false` if it no longer has a value.
-    async fn delete(&self, listed: &KeyView) -> Result<bool, Failure> {
-        let (id, timeout) = (ObjectId::new(self.bucket.clone(), listed.key.clone()), self.listing.timeout);
-        let (mut context, mut overwrites) = (None, false);
-        if !self.blind {
-            let seen = self.levels.read_before_write(&self.client, &id, timeout).await?;
-            if seen.answer.siblings.is_empty() {
-                return Ok(false);
-            }
-            (overwrites, context) = (overwrites_without_context(&seen), Some(seen.answer.context));
-        }
-        let options = WriteOptions { context, ..self.levels.write_options(timeout) };
-        send_write(&self.client, &id, None, options, overwrites).await.map(|_| true)
+    async fn delete_all(&self) -> Result<u64, Failure> {
+        let mut deletion = RangeDelete::new(
+            &self.client,
+            self.bucket.clone(),
+            ListRange::default(),
+            self.listing.clone(),
+            self.defaults,
+        )
+        .map_err(|error| Failure::from_read_error(&error))?;
+        deletion.is_blind = self.blind;
+        deletion.all().await.map_err(|error| with_deleted_count(deletion.deleted, delete_failure(&error)))?;
+        Ok(deletion.deleted)
     }
 }
 
@@ -126,6 +102,14 @@ async fn next_keys(pages: &mut Pages<'_>) -> Result<Option<Vec<KeyView>>, Failur
         }
         None => Ok(page.map(|page| page.keys)),
     }
+}
+
+fn delete_failure(error: &Error) -> Failure {
+    let failure = Failure::from_write_error(error);
+    if error.code == ErrorCode::PreconditionFailed && failure.exit != Exit::Unknown {
+        return Failure::new(Exit::Condition, failure.text, "the key was written meanwhile; run the command again");
+    }
+    failure
 }
 
 /// Adds the number of keys deleted so far to an error.
