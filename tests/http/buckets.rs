@@ -36,6 +36,17 @@ pub(crate) async fn three_nodes() -> Cluster {
 }
 
 impl Cluster {
+    /// Returns a mock, a node and a client of another node, with their names.
+    #[cfg(feature = "client")]
+    pub(crate) fn stores(&self) -> [(&'static str, Arc<dyn quorate::Kv>); 3] {
+        let client = quorate::Client::connect([format!("http://{}", self.addresses[1])]).unwrap();
+        [
+            ("mock", Arc::new(quorate::MockKv::default())),
+            ("node", Arc::new(self.nodes[0].clone())),
+            ("client", Arc::new(client)),
+        ]
+    }
+
     pub(crate) async fn send(
         &self,
         index: usize,

@@ -24,14 +24,20 @@ struct Server {
 }
 
 async fn server() -> Server {
-    let (kv, metrics, env) = (Arc::new(MockKv::default()), Arc::new(Metrics::new()), Env::real());
+    let kv = Arc::new(MockKv::default());
+    Server { address: listen(kv.clone()).await, kv }
+}
+
+pub(crate) async fn listen(kv: Arc<dyn Kv>) -> SocketAddr {
+    let metrics = Arc::new(Metrics::new());
+    let env = Env::real();
     let node = Arc::new(MockNode::default());
-    let api = Arc::new(Api::new(kv.clone(), node, metrics.clone(), env.clone(), RequestLimits::default()));
+    let api = Arc::new(Api::new(kv, node, metrics.clone(), env.clone(), RequestLimits::default()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
     env.tasks.spawn(serve(socket, client_router(api), ServeLimits::default(), env.clone(), metrics, stop));
-    Server { address, kv }
+    address
 }
 
 fn id(key: &[u8]) -> ObjectId {
@@ -68,7 +74,7 @@ fn names(keys: &Value) -> Vec<String> {
     keys.as_array().unwrap().iter().map(|key| key["key"].as_str().unwrap_or("-").to_owned()).collect()
 }
 
-fn gap() -> Vec<KeyGap> {
+pub(crate) fn gap() -> Vec<KeyGap> {
     let replicas = vec![ReplicaReport { node: "n2".into(), state: "down".into() }];
     vec![KeyGap { partitions: vec![3, 17], replicas }]
 }
@@ -100,7 +106,7 @@ async fn pages_follow_each_other_in_byte_order() {
         assert_eq!((refused.status, refused.problem().as_str()), (400, "bad_parameter"), "{invalid}");
     }
     let post = raw_http::send(server.address, "POST", "/v1/buckets/b/keys", &[], b"").await;
-    assert_eq!((post.status, post.header("allow")), (405, Some("GET, HEAD")));
+    assert_eq!((post.status, post.header("allow")), (405, Some("GET, HEAD, DELETE")));
     let head = raw_http::send(server.address, "HEAD", "/v1/buckets/b/keys", &[], b"").await;
     assert_eq!((head.status, head.body.len()), (200, 0));
 }
@@ -223,4 +229,21 @@ async fn compact_listing_has_each_key_and_value_once() {
     }
     assert_eq!(server.get("?values=true&compact=true").await.json(), expected);
     assert_eq!(json!(server.lines("?values=true&compact=true").await[..3]), expected["keys"]);
+}
+
+#[tokio::test]
+async fn bounds_are_percent_decoded_once() {
+    let server = Server::with(&[b"%41", b"+", b"A", b"\xFF"]).await;
+    assert_eq!(names(&server.get("?start=%2541&end=%2B").await.json()["keys"]), ["%41"]);
+    assert_eq!(names(&server.get("?start=%2B&end=%FF").await.json()["keys"]), ["+", "A"]);
+}
+
+#[tokio::test]
+async fn query_streams_its_terms() {
+    let server = server().await;
+    let handle = server.kv.open_bucket("b").unwrap().json();
+    handle.ensure_index("i", quorate::indexes::IndexSpec::new(["/n"])).await.unwrap();
+    handle.put("k", &json!({"n": [1, 2, 3]})).await.unwrap();
+    let lines = server.lines("?index=i&from=2&reverse=1").await;
+    assert_eq!(json!([lines[0]["term"], lines[1]["term"], lines[2]["trailer"]["complete"]]), json!([[3], [2], true]));
 }

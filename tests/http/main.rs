@@ -15,6 +15,8 @@ mod client;
 mod cluster;
 mod console;
 mod index;
+#[cfg(feature = "client")]
+mod indexes;
 mod layouts;
 mod linearizable;
 #[cfg(feature = "client")]
@@ -23,6 +25,8 @@ mod mergeable;
 mod objects;
 mod openapi;
 mod overload;
+#[cfg(feature = "client")]
+mod range_delete;
 mod raw_http;
 #[cfg(feature = "client")]
 mod transactions;

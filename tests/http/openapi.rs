@@ -169,7 +169,9 @@ async fn every_openapi_example_succeeds() {
             ["put", "patch", "post", "get", "head", "delete"].iter().position(|candidate| *candidate == method)
         };
         all.sort_by_key(|(template, method, _)| {
-            (template.ends_with("/purge") || *template == "/admin/drain", rank(method), template.len())
+            // Deleting a bucket drops its indexes.
+            let deletes_bucket = *template == "/v1/buckets/{bucket}" && *method == "delete";
+            (template.ends_with("/purge") || *template == "/admin/drain", rank(method), deletes_bucket, template.len())
         });
         let mut known = BTreeMap::<String, LinkedInputs>::new();
         for (template, method, operation) in all {

@@ -18,7 +18,7 @@ use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
 
 /// Default timeout of a bucket change. It allows time for an earlier change to finish first.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
     call.api.node.bucket_admin().ok_or_else(|| Problem::not_implemented("/v1/buckets"))

@@ -11,7 +11,7 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{backups, batch, buckets, changes, discovery, elements, lists, transaction, watch};
+use super::{backups, batch, buckets, changes, discovery, elements, lists, range_delete, transaction, watch};
 use crate::kv::ErrorCode;
 use crate::kv::admin::backups::PartDocument;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
@@ -58,9 +58,9 @@ const WRITES: &[Code] = &[
     of(ErrorCode::DiskFull),
     codes::BUCKET_FULL,
 ];
-const BUCKET: &[Code] = &[codes::BAD_BUCKET, of(ErrorCode::NotServing)];
+pub(super) const BUCKET: &[Code] = &[codes::BAD_BUCKET, of(ErrorCode::NotServing)];
 /// Errors from committing a bucket change through consensus.
-const CHANGE: &[Code] = &[
+pub(super) const CHANGE: &[Code] = &[
     of(ErrorCode::NotKnown),
     of(ErrorCode::LayoutConflict),
     of(ErrorCode::LayoutRefused),
@@ -417,8 +417,8 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}/keys",
         id: "listKeys",
         requires: Requirement::Bucket(Right::Read),
-        description: "List a page of a bucket's keys in byte order or in reverse, or stream all of them with `Accept: \
-         application/x-ndjson`",
+        description: "List a page of a bucket's keys in byte order, in reverse or by a secondary index, or stream all \
+            of them with `Accept: application/x-ndjson`",
         parameters: fields::LIST,
         headers: fields::LIST_REQUEST_HEADERS,
         answers: &[Success {
@@ -432,8 +432,21 @@ pub(super) const TABLE: &[Endpoint] = &[
                 BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema },
             ])
         }],
-        problems: &[BUCKET, QUORUM],
+        problems: &[BUCKET, QUORUM, &[of(ErrorCode::NotKnown), of(ErrorCode::NotYet)]],
         serve: Some(|call| Box::pin(lists::keys(call))),
+        ..GET
+    },
+    Endpoint {
+        method: Verb::Delete,
+        path: "/v1/buckets/{bucket}/keys",
+        id: "deleteKeys",
+        requires: Requirement::Bucket(Right::Write),
+        description: "Delete a page of the keys in a prefix or range. Not atomic. Also needs the read right",
+        parameters: fields::DELETE_KEYS,
+        headers: fields::DELETE_KEYS_REQUEST_HEADERS,
+        answers: &[ok(&[json_of::<range_delete::DeletedPage>()])],
+        problems: &[BUCKET, QUORUM, WRITES, &[of(ErrorCode::SessionUnmet), of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(range_delete::delete_keys(call))),
         ..GET
     },
     Endpoint {

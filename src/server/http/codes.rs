@@ -153,7 +153,7 @@ pub(super) const fn of(error: ErrorCode) -> Code {
         ),
         ErrorCode::Unauthorized => (StatusCode::UNAUTHORIZED, "Not authorised", "the token is missing or wrong"),
         ErrorCode::NotKnown => {
-            (StatusCode::NOT_FOUND, "Not found", "no such plan, operation, worker, member or bucket")
+            (StatusCode::NOT_FOUND, "Not found", "no such plan, operation, worker, member, bucket or index")
         }
         ErrorCode::ContextTooLarge => {
             (StatusCode::CONFLICT, "The context is too large", "the context token exceeds the size limit")

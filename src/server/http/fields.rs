@@ -23,6 +23,8 @@ enum ValueFormat {
     /// Text matching this regular expression.
     Pattern(&'static str),
     Text,
+    /// Text in a parameter that may be given several times.
+    Repeated,
 }
 
 const fn field(name: &'static str, format: ValueFormat, description: &'static str) -> FieldSpec {
@@ -31,6 +33,7 @@ const fn field(name: &'static str, format: ValueFormat, description: &'static st
 
 const BOOLEAN: ValueFormat = ValueFormat::OneOf(&["true", "false", "on", "off", "yes", "no", "1", "0"]);
 const BASE64: &str = "^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{2}(==)?|[A-Za-z0-9_-]{3}=?)?$";
+pub(super) const INDEX_NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$";
 const LIFETIME: ValueFormat = ValueFormat::Pattern("^(never|0*[1-9][0-9]*(ms|s|m|h|d)?)$");
 /// An opaque token issued by a node, to be sent back unchanged.
 const TOKEN: ValueFormat = ValueFormat::Pattern("^[A-Za-z0-9_-]{2,}$");
@@ -101,7 +104,15 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         BOOLEAN,
         "return each key and value once, as text where possible, and without dots and write times",
     ),
-    field("reverse", BOOLEAN, "list the highest key first"),
+    field("reverse", BOOLEAN, "list the highest key or term first"),
+    field("index", ValueFormat::Pattern(INDEX_NAME), "list the rows of this secondary index, ordered by its fields"),
+    field(
+        "eq",
+        ValueFormat::Repeated,
+        "with `index`, once for each leading field: its value in JSON, encoded like `prefix`, such as `%22open%22`",
+    ),
+    field("from", ValueFormat::Text, "inclusive lower bound of the first field that has no `eq`, in the same form"),
+    field("below", ValueFormat::Text, "exclusive upper bound of the first field that has no `eq`, in the same form"),
     field(
         "limit",
         ValueFormat::Number(1, 10_000),
@@ -179,6 +190,10 @@ pub(super) const LIST: &[&str] = &[
     "start_b64",
     "end",
     "end_b64",
+    "index",
+    "eq",
+    "from",
+    "below",
     "reverse",
     "limit",
     "cursor",
@@ -188,6 +203,21 @@ pub(super) const LIST: &[&str] = &[
     "r",
     "timeout",
     "explain",
+];
+/// Parameters of the deletion of a prefix or range.
+pub(super) const DELETE_KEYS: &[&str] = &[
+    "prefix",
+    "prefix_b64",
+    "start",
+    "start_b64",
+    "end",
+    "end_b64",
+    "limit",
+    "cursor",
+    "consistency",
+    "r",
+    "w",
+    "timeout",
 ];
 /// Parameters of change feeds.
 pub(super) const CHANGES: &[&str] =
@@ -277,6 +307,7 @@ const ROLE: FieldSpec = field(
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =
     &[FLOOR, IF_NONE_MATCH, ACQUIRE_LEASE, CONSISTENCY, X_CONSISTENCY, R, IF_OBJECT_MATCHES, TRACEPARENT];
 pub(super) const LIST_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, TRACEPARENT];
+pub(super) const DELETE_KEYS_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, W, TRACEPARENT];
 pub(super) const CHANGES_REQUEST_HEADERS: &[FieldSpec] =
     &[field("Last-Event-ID", ValueFormat::Text, "the cursor, as a browser sends it; overrides `cursor`"), TRACEPARENT];
 pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
@@ -401,6 +432,10 @@ pub(super) const ERROR_RESPONSE_HEADERS: &[(u16, FieldSpec)] = &[
 ];
 
 impl FieldSpec {
+    pub(super) const fn may_repeat(&self) -> bool {
+        matches!(self.format, ValueFormat::Repeated)
+    }
+
     /// Returns the JSON schema of the value.
     pub(super) fn schema(&self) -> Value {
         match self.format {
@@ -408,6 +443,7 @@ impl FieldSpec {
             ValueFormat::Number(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
             ValueFormat::Pattern(pattern) => json!({"type": "string", "pattern": pattern}),
             ValueFormat::Text => json!({"type": "string"}),
+            ValueFormat::Repeated => json!({"type": "array", "items": {"type": "string"}}),
         }
     }
 }

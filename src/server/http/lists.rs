@@ -32,9 +32,9 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let (options, limit) = call.query.list_options(by_line)?;
     let range = call.query.list_range()?;
-    // A range within one group is a read like any other, so it has the bucket's level.
-    let is_in_group = range.is_in_one_group(&options, group_by(api, &bucket));
-    let r = if is_in_group { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
+    // A query or a range within one group is a read like any other, so it has the bucket's level.
+    let is_read = range.index.is_some() || range.is_in_one_group(&options, group_by(api, &bucket));
+    let r = if is_read { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
     let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
     let is_compact = call.query.boolean("compact")?.unwrap_or(false);
     let to_head = call.parts.method == Method::HEAD;
@@ -78,7 +78,7 @@ async fn fetch_page<'a>(
 ) -> Result<(RangePage, Reservation<'a>), Error> {
     let list = |timeout| api.kv.list_range(bucket.clone(), range.clone(), ListOptions { timeout, ..options.clone() });
     let is_small = range.has_small_pages(options, group_by(api, bucket));
-    let expected = if is_small { 0 } else { response_size::expected_of_page(options) };
+    let expected = if is_small { 0 } else { response_size::expected_of_page(range, options) };
     api.responses.load(expected, options.timeout, list, response_size::of_page).await
 }
 

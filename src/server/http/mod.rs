@@ -34,6 +34,7 @@ mod head_timer;
 mod headers;
 mod hot;
 mod index;
+mod indexes;
 mod kv;
 mod lists;
 mod negotiation;
@@ -41,6 +42,7 @@ pub mod openapi;
 mod option_headers;
 mod params;
 mod problem;
+mod range_delete;
 mod replicas;
 mod response_size;
 mod route_table;
@@ -67,7 +69,8 @@ pub use crate::server::listener::socket::TcpSocket;
 use route_table::{Endpoint, RouteTable};
 
 fn client_table() -> &'static [Endpoint] {
-    static TABLE: LazyLock<Vec<Endpoint>> = LazyLock::new(|| [client_api::TABLE, replicas::TABLE, hot::TABLE].concat());
+    static TABLE: LazyLock<Vec<Endpoint>> =
+        LazyLock::new(|| [client_api::TABLE, indexes::TABLE, replicas::TABLE, hot::TABLE].concat());
     &TABLE
 }
 

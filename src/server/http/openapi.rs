@@ -29,7 +29,7 @@ const BODY_ERRORS: &[Code] =
     &[codes::BAD_BODY, codes::BODY_TIMEOUT, codes::UNSUPPORTED_ENCODING, of(ErrorCode::ValueTooLarge)];
 
 /// Name, description, pattern and example of each path parameter.
-const PATH_PARAMETERS: [(&str, &str, &str, &str); 8] = [
+const PATH_PARAMETERS: [(&str, &str, &str, &str); 9] = [
     ("bucket", "1 to 128 of `A-Z a-z 0-9 . _ -`", "^[A-Za-z0-9._-]{1,128}$", "carts"),
     (
         "key",
@@ -39,6 +39,7 @@ const PATH_PARAMETERS: [(&str, &str, &str, &str); 8] = [
     ),
     ("id", "the ID from an earlier response", "", "layout-2-0123456789abcdef"),
     ("file", "the name of a file in a snapshot", "", "CURRENT"),
+    ("index", "an index's name", fields::INDEX_NAME, "by-status"),
     ("member", "a member's name", "", "n1"),
     ("name", "a worker's name", "", "hints"),
     ("snapshot", "a snapshot's name", "", "monday"),
@@ -269,6 +270,9 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         if field.name == "key_b64" {
             entry["required"] = true.into();
             entry["example"] = "YmVu".into();
+        }
+        if field.name == "prefix" && endpoint.method == Verb::Delete {
+            entry["example"] = "old-".into();
         }
         entry
     });

@@ -13,10 +13,11 @@ use super::problem::Problem;
 use super::uri::percent_decode;
 use crate::kv::wire::batch::BatchDefaults;
 use crate::kv::{
-    ChangeCursor, ChangeOptions, ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor,
-    ListOptions, ListRange, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
+    ChangeCursor, ChangeOptions, ContextToken, Error, ErrorCode, FloorToken, IndexQuery, Lifetime, LifetimeError,
+    ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
 };
 use crate::protocol::causality::MAX_CONTEXT_LEN;
+use crate::protocol::index::parse_operand;
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::types::parse::{self, ParseError, excerpt};
 use crate::protocol::types::{Wall, closest};
@@ -49,14 +50,15 @@ impl<'a> Query<'a> {
         let mut found: Vec<(&'static str, Cow<'a, str>)> = Vec::with_capacity(usize::from(raw.is_some()));
         for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
-            let Some(FieldSpec { name, .. }) = fields::parameter(name) else {
+            let Some(field @ FieldSpec { name, .. }) = fields::parameter(name) else {
                 return Err(unknown_parameter(name, allowed));
             };
-            if found.iter().any(|(earlier, _)| earlier == name) {
+            if !field.may_repeat() && found.iter().any(|(earlier, _)| earlier == name) {
                 return Err(Problem::bad_parameter(format!("the parameter {name} is given twice")));
             }
-            // A prefix need not be UTF-8, so it is decoded later.
-            let value = if *name == "prefix" { Cow::Borrowed(raw_value) } else { decode(name, raw_value)? };
+            // `decode_data` decodes these, because a key need not be UTF-8, and `+` differs from `%2B`.
+            let is_data = matches!(*name, "prefix" | "start" | "end" | "eq" | "from" | "below");
+            let value = if is_data { Cow::Borrowed(raw_value) } else { decode(name, raw_value)? };
             found.push((*name, value));
         }
         Ok(Self(found))
@@ -209,13 +211,36 @@ impl<'a> Query<'a> {
 
     pub(super) fn list_range(&self) -> Result<ListRange, Problem> {
         let range = ListRange {
-            index: None,
+            index: self.index_query()?.map(Box::new),
             start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
             end: self.key_bytes("end", "end_b64")?,
             reverse: self.boolean("reverse")?.unwrap_or(false),
         };
         range.check()?;
         Ok(range)
+    }
+
+    fn index_query(&self) -> Result<Option<IndexQuery>, Problem> {
+        let Some(name) = self.get("index") else {
+            let stray = ["eq", "from", "below"].into_iter().find(|name| self.get(name).is_some());
+            let refusal = |name| format!("{name} needs the parameter index; start and end bound the keys themselves");
+            return stray.map_or(Ok(None), |name| Err(Problem::bad_parameter(refusal(name))));
+        };
+        Ok(Some(IndexQuery {
+            name: name.to_owned(),
+            eq: self.operands("eq")?,
+            from: self.operands("from")?.pop(),
+            below: self.operands("below")?.pop(),
+        }))
+    }
+
+    fn operands(&self, name: &'static str) -> Result<Vec<serde_json::Value>, Problem> {
+        let parse = |raw: &str| {
+            let bytes = decode_data(name, raw)?;
+            let json = str::from_utf8(&bytes).map_err(|_| Problem::bad_parameter(format!("{name} is not UTF-8")))?;
+            Ok(parse_operand(name, json).map_err(Error::from)?)
+        };
+        self.0.iter().filter(|(candidate, _)| *candidate == name).map(|(_, raw)| parse(raw)).collect()
     }
 
     /// Returns the requested read level, or `default`.
@@ -232,13 +257,7 @@ impl<'a> Query<'a> {
         let decoded = match (self.get(name), self.get(name_b64)) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => Err(format!("the {name} is given twice: as {name} and as {name_b64}")),
-            // `+` is a space in forms and a plus sign in URLs. Either guess would give some clients an empty list.
-            (Some(raw), None) if raw.contains('+') => {
-                Err(format!("a + in {name} is ambiguous; use %20 for a space or %2B for a plus sign"))
-            }
-            (Some(raw), None) => {
-                percent_decode(raw).ok_or_else(|| format!("a % in {name} is not followed by two hexadecimal digits"))
-            }
+            (Some(raw), None) => Ok(decode_data(name, raw)?),
             (None, Some(text)) => {
                 wire::from_base64(text).ok_or_else(|| format!("{name_b64} is not base64 or base64url"))
             }
@@ -301,6 +320,17 @@ pub(super) fn expires_at(text: &str, stores_value: bool) -> Result<Wall, Problem
             excerpt(text)
         ))
     })
+}
+
+/// Decodes a part of a key, or an operand.
+fn decode_data(name: &str, raw: &str) -> Result<Bytes, Problem> {
+    // `+` is a space in forms and a plus sign in URLs. Either guess would give some clients an empty list.
+    if raw.contains('+') {
+        let detail = format!("a + in {name} is ambiguous; use %20 for a space or %2B for a plus sign");
+        return Err(Problem::bad_parameter(detail));
+    }
+    percent_decode(raw)
+        .ok_or_else(|| Problem::bad_parameter(format!("a % in {name} is not followed by two hexadecimal digits")))
 }
 
 fn decode<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, Problem> {

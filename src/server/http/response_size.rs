@@ -1,12 +1,16 @@
 //! Estimates of the memory that responses take, for the [response budget](crate::server::listener::response_budget).
 
 use crate::kv::batch::BatchResult;
-use crate::kv::{ChangeOptions, ChangePage, LIST_BYTES, ListOptions, RangeKey, RangePage, SiblingView, WriteAnswer};
+use crate::kv::{
+    ChangeOptions, ChangePage, LIST_BYTES, ListOptions, ListRange, RangeKey, RangePage, SiblingView, WriteAnswer,
+};
 use crate::protocol::types::Key;
 use crate::server::listener::response_budget::{Reservation, value_bytes};
 
 /// Bytes of JSON around one sibling or listed key.
 const ITEM_OVERHEAD: usize = 128;
+/// Bytes of the longest number in JSON.
+const NUMBER_BYTES: usize = 24;
 
 /// Size up to which a result of a batch is never refused. The result of an increment could not be read again.
 const SMALL_RESULT_BYTES: usize = 1 << 10;
@@ -44,8 +48,14 @@ pub(super) fn of_write(answer: &WriteAnswer, as_envelope: bool) -> usize {
 }
 
 pub(super) fn of_page(page: &RangePage) -> usize {
-    let context = |listed: &RangeKey| listed.context.as_ref().map_or(0, |context| context.0.len());
-    page.keys.iter().map(|listed| of_entry(&listed.view.key, listed.view.values.as_deref()) + context(listed)).sum()
+    page.keys.iter().map(of_listed).sum()
+}
+
+fn of_listed(RangeKey { view, context, term }: &RangeKey) -> usize {
+    let term =
+        term.iter().flatten().map(|field| field.as_str().map_or(NUMBER_BYTES, |text| text_size(text.as_bytes())));
+    let context = context.as_ref().map_or(0, |context| context.0.len());
+    of_entry(&view.key, view.values.as_deref()) + context + term.sum::<usize>()
 }
 
 pub(super) fn of_changes(page: &ChangePage) -> usize {
@@ -61,9 +71,10 @@ pub(super) const fn expected_of_changes(options: &ChangeOptions) -> usize {
     if options.values && options.wait.is_zero() { base64_size(LIST_BYTES) } else { 0 }
 }
 
-/// Returns the size to reserve before fetching a page. A page with values is too costly to fetch and discard.
-pub(super) const fn expected_of_page(options: &ListOptions) -> usize {
-    if options.values { base64_size(LIST_BYTES) } else { 0 }
+/// Returns the size to reserve before fetching a page. A page with values is too costly to fetch and discard, and a
+/// query always fetches them.
+pub(super) const fn expected_of_page(range: &ListRange, options: &ListOptions) -> usize {
+    if options.values || range.index.is_some() { base64_size(LIST_BYTES) } else { 0 }
 }
 
 /// Returns a function that adds each result of a batch to `reservation`, and refuses a read that does not fit.

@@ -45,6 +45,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         }
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
+        ("writer" | "manager", _) if path.contains("/indexes") => reads || token == "manager",
         ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
         ("manager", "/v1/buckets/{bucket}/stranded") => !reads,

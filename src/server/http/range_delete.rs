@@ -1,0 +1,39 @@
+//! Handler for `DELETE /v1/buckets/{bucket}/keys`, which deletes one page of a prefix or range.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::problem::Problem;
+use super::route_table::{Call, Reply, json};
+use crate::kv::range_delete::RangeDelete;
+use crate::kv::{BucketDefaults, ListCursor, ListOptions, WriteOptions};
+use crate::platform::security::tokens::Right;
+
+/// The result of deleting one page of keys.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct DeletedPage {
+    /// The number of keys that this request deleted.
+    deleted: u64,
+    /// Cursor for the next page. Null on the last page; any other may have deleted fewer keys than `limit`, or none.
+    cursor: Option<ListCursor>,
+}
+
+pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
+    let api = call.api;
+    let bucket = call.bucket()?;
+    // The count and the cursor reveal keys.
+    call.caller.require(Right::Read, &bucket)?;
+    let limits = api.limits_of(&bucket);
+    let WriteOptions { w, sloppy, .. } = call.query.write_options(&call.parts.headers, &limits)?;
+    let range = call.query.list_range()?;
+    let listing = ListOptions {
+        r: call.query.read_level(limits.r)?,
+        trace: call.begun.trace(&call.parts.headers),
+        ..call.query.list_options(false)?.0
+    };
+    let defaults = BucketDefaults { w, sloppy, ..api.kv.bucket_defaults(bucket.clone(), listing.timeout).await? };
+    let mut deletion = RangeDelete::new(&*api.kv, bucket, range, listing, defaults)?;
+    // Like a read, a page is repeated without an idempotency key.
+    let cursor = deletion.one_page().await.map_err(|error| Problem::of_read(deletion.with_progress(error)))?;
+    json(&DeletedPage { deleted: deletion.deleted, cursor })
+}
