@@ -126,6 +126,12 @@ fn the_recipes_for_data_modelling_work() {
 }
 
 #[test]
+fn the_guide_to_indexes_works() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/indexes.md", include_str!("../../docs/guides/indexes.md"), 2, base);
+}
+
+#[test]
 fn the_guide_to_changes_works() {
     let (_dev, base) = Process::dev();
     run_page_at("docs/guides/changes.md", include_str!("../../docs/guides/changes.md"), 10, base);
