@@ -81,8 +81,8 @@ impl Subject<'_> {
         let file = scratch.path().join("rows.csv");
         std::fs::write(&file, rows)?;
 
-        let own_cpu = || process::cpu_seconds_with_children(std::process::id());
-        let before = own_cpu();
+        let command_cpu = || process::cpu_seconds_of_exited_children(std::process::id());
+        let before = command_cpu();
         let import = async |_: &Cluster, port| {
             let endpoint = format!("http://127.0.0.1:{port}");
             launch::command(
@@ -92,7 +92,7 @@ impl Subject<'_> {
             .await?;
             Ok(Measurement::default())
         };
-        Ok(self.cluster.measure_with(import).await?.cpu_seconds + own_cpu() - before)
+        Ok(self.cluster.measure_with(import).await?.cpu_seconds + command_cpu() - before)
     }
 }
 

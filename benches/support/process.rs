@@ -12,9 +12,12 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
 pub(crate) fn cpu_seconds_with_children(pid: u32) -> f64 {
     let children = read(pid, &format!("task/{pid}/children"));
     let running = children.split_whitespace().filter_map(|child| child.parse().ok()).map(cpu_seconds);
-    running.filter(|seconds| seconds.is_finite()).sum::<f64>()
-        + cpu_seconds(pid)
-        + user_and_system_seconds(&read(pid, "stat"), 13)
+    running.filter(|seconds| seconds.is_finite()).sum::<f64>() + cpu_seconds(pid) + cpu_seconds_of_exited_children(pid)
+}
+
+/// Returns the CPU seconds used by the children that a process has waited for.
+pub(crate) fn cpu_seconds_of_exited_children(pid: u32) -> f64 {
+    user_and_system_seconds(&read(pid, "stat"), 13)
 }
 
 /// Returns the CPU seconds used by the running threads of a process whose names contain `name`.
