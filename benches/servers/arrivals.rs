@@ -1,6 +1,7 @@
 //! The open-loop load generator: requests are due at a fixed rate, however long earlier ones take, and are not retried.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -15,6 +16,10 @@ pub(crate) const REQUESTS_PER_SECOND: u32 = 500;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(1);
 /// More requests than become due within the deadline, so that none waits for another.
 const MAX_IN_FLIGHT: usize = 2 * REQUESTS_PER_SECOND as usize;
+/// Idle time after which a connection is not used again, well before a node closes it.
+const MAX_IDLE: Duration = Duration::from_secs(10);
+/// Number of distinct errors that a run prints.
+const PRINTED_ERRORS: usize = 10;
 
 /// A finished request.
 pub(crate) struct Sample {
@@ -40,7 +45,8 @@ pub(crate) struct Arrivals {
 struct Pool {
     load: Arrivals,
     port: u16,
-    idle: RefCell<Vec<Client>>,
+    /// Each has the time of its last use.
+    idle: RefCell<Vec<(Client, Instant)>>,
 }
 
 impl Pool {
@@ -48,8 +54,8 @@ impl Pool {
     async fn send(&self, number: u32) -> Result<(), RequestError> {
         let idle = self.idle.borrow_mut().pop();
         let mut client = match idle {
-            Some(client) => client,
-            None => Client::connect(self.load.protocol, self.port).await?,
+            Some((client, used)) if used.elapsed() < MAX_IDLE => client,
+            _ => Client::connect(self.load.protocol, self.port).await?,
         };
         let index = self.load.first_new_key + u64::from(number / 2);
         if number.is_multiple_of(2) {
@@ -57,7 +63,7 @@ impl Pool {
         } else {
             client.put(&key(index), value(index, self.load.value_size)).await?;
         }
-        self.idle.borrow_mut().push(client);
+        self.idle.borrow_mut().push((client, Instant::now()));
         Ok(())
     }
 }
@@ -76,17 +82,29 @@ impl Arrivals {
             sleep_until(due).await;
             (number, due)
         };
+        let errors = RefCell::new(BTreeMap::<String, u64>::new());
         let send = async |(number, due): (u32, Instant)| -> Result<Sample> {
             let pool = &pools[number as usize / 2 % pools.len()];
-            let has_failed = match timeout_at(due + DEADLINE, pool.send(number)).await {
-                Ok(Ok(())) => false,
-                Ok(Err(RequestError::Unavailable(_) | RequestError::Connection(_))) | Err(_) => true,
-                Ok(Err(error)) => return Err(error.into()),
+            let error = match timeout_at(due + DEADLINE, pool.send(number)).await {
+                Ok(Ok(())) => None,
+                Ok(Err(error @ RequestError::Unexpected(_))) => return Err(error.into()),
+                Ok(Err(error)) => Some(error.to_string()),
+                Err(_) => Some(format!("no response within {DEADLINE:?}")),
             };
+            let has_failed = error.is_some();
+            if let Some(error) = error {
+                *errors.borrow_mut().entry(error).or_default() += 1;
+            }
             Ok(Sample { due: due - began, latency: due.elapsed(), has_failed })
         };
         let arrivals =
             stream::iter((0..).take_while(|number| is_running(number / REQUESTS_PER_SECOND))).then(&wait_until_due);
-        arrivals.map(&send).buffer_unordered(MAX_IN_FLIGHT).try_collect().await
+        let samples = arrivals.map(&send).buffer_unordered(MAX_IN_FLIGHT).try_collect().await;
+        let mut by_count = Vec::from_iter(errors.take());
+        by_count.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        for (error, count) in by_count.iter().take(PRINTED_ERRORS) {
+            eprintln!("{count} failed: {error}");
+        }
+        samples
     }
 }

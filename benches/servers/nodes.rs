@@ -187,9 +187,11 @@ impl Nodes {
         })
     }
 
-    /// Waits for the compaction that follows a bulk load.
+    /// Waits for the compaction that follows a bulk load, and until the disk has all unflushed data. That includes
+    /// the files of builds and earlier runs, which would otherwise stall the flushes in a measurement.
     pub(crate) async fn settle(&self) {
         self.wait_until_idle(Duration::from_secs(1), Duration::from_secs(60)).await;
+        rustix::fs::sync();
     }
 
     /// Returns the highest resident memory that any node has reached.

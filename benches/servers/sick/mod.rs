@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::faults::{self, Fault};
 use crate::options::{Options, selected};
 use crate::report::{self, Report};
+use crate::tail::{FlushProbe, print_stalls};
 use crate::{Result, launch};
 
 const KEYS: u64 = 1_000;
@@ -80,6 +81,7 @@ async fn measure(options: &Options, fault: Fault, target: Target, schedule: Sche
     };
     let arrivals = Arrivals { protocol: plan.protocol, keys: KEYS, value_size: VALUE.len(), first_new_key: KEYS };
     let mut cluster = Cluster::start(plan, VALUE.len(), KEYS).await?;
+    cluster.nodes.settle().await;
     // etcd's entry port is that of its leader.
     let entry = cluster.entry_port().await?;
     let sick = ports.iter().position(|port| (*port == entry) == (target == Target::EtcdLeader));
@@ -88,6 +90,7 @@ async fn measure(options: &Options, fault: Fault, target: Target, schedule: Sche
     let pid = cluster.nodes.pid(sick).ok_or("the node is not running")?;
 
     let began = Instant::now();
+    let probe = FlushProbe::start(began.into_std());
     let inject = async {
         sleep_until(began + Duration::from_secs(schedule.fault_start.into())).await;
         let _fault = spawn_blocking(move || fault.inject(pid)).await??;
@@ -95,6 +98,7 @@ async fn measure(options: &Options, fault: Fault, target: Target, schedule: Sche
         Result::<()>::Ok(())
     };
     let (samples, ()) = tokio::try_join!(arrivals.run(&ports, began, |second| second < schedule.end), inject)?;
+    print_stalls(target.name(), &samples, &probe.finish()?);
     cluster.nodes.check_running()?;
     Ok(samples)
 }

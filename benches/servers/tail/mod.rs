@@ -11,7 +11,8 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::probe::FlushProbe;
+pub(crate) use self::probe::FlushProbe;
+pub(crate) use self::results::print_stalls;
 use crate::arrivals::Arrivals;
 use crate::client::Protocol;
 use crate::cluster::Cluster;
@@ -129,6 +130,7 @@ pub(crate) async fn run(options: &Options, filter: &[Part], seconds: Option<u64>
         .map(|&[client_port, admin_port, _]| Api { client_port, admin_port })
         .collect();
     let cluster = Cluster::start(plan, VALUE_SIZE, keys).await?;
+    cluster.nodes.settle().await;
     let mut subject = Subject { binary: options.quorate(), cluster, apis, joiner, keys };
     // Deleting files can stall the disk, so they stay until the end.
     let backups = process::scratch()?;

@@ -12,15 +12,15 @@ use crate::{Result, process};
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// The times from when each flush was due until it ended, counted from the start of the probe.
-pub(super) type Flushes = Vec<Range<Duration>>;
+pub(crate) type Flushes = Vec<Range<Duration>>;
 
-pub(super) struct FlushProbe {
+pub(crate) struct FlushProbe {
     stop: mpsc::Sender<()>,
     thread: JoinHandle<io::Result<Flushes>>,
 }
 
 impl FlushProbe {
-    pub(super) fn start(began: Instant) -> Self {
+    pub(crate) fn start(began: Instant) -> Self {
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             let directory = process::scratch()?;
@@ -39,7 +39,7 @@ impl FlushProbe {
         Self { stop, thread }
     }
 
-    pub(super) fn finish(self) -> Result<Flushes> {
+    pub(crate) fn finish(self) -> Result<Flushes> {
         drop(self.stop);
         Ok(self.thread.join().map_err(|_| "the flush loop panicked")??)
     }

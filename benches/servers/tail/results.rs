@@ -32,11 +32,10 @@ fn stalls(samples: &[Sample]) -> Vec<Range<Duration>> {
     periods
 }
 
-/// Returns a phase's row, and prints each stall.
-pub(super) fn row(name: &str, samples: &[Sample], flushes: &Flushes) -> String {
-    let stalls = stalls(samples);
+/// Prints each stall. Returns the number that the flush loop did not share.
+pub(crate) fn print_stalls(name: &str, samples: &[Sample], flushes: &Flushes) -> usize {
     let mut unshared = 0;
-    for stall in &stalls {
+    for stall in stalls(samples) {
         let length = stall.end - stall.start;
         let overlap = |flush: &Range<Duration>| flush.end.min(stall.end).saturating_sub(flush.start.max(stall.start));
         let shared: Duration = flushes.iter().map(overlap).sum();
@@ -44,6 +43,12 @@ pub(super) fn row(name: &str, samples: &[Sample], flushes: &Flushes) -> String {
         eprintln!("{name}: stall of {length:.0?} at {:.2?}, of which the flush loop waited {shared:.0?}", stall.start);
     }
 
+    unshared
+}
+
+/// Returns a phase's row, and prints each stall.
+pub(super) fn row(name: &str, samples: &[Sample], flushes: &Flushes) -> String {
+    let unshared = print_stalls(name, samples, flushes);
     let mut seconds = BTreeMap::<_, Measurement>::new();
     for sample in samples {
         seconds.entry(sample.due.as_secs()).or_default().latencies.push(sample.latency);
@@ -61,6 +66,6 @@ pub(super) fn row(name: &str, samples: &[Sample], flushes: &Flushes) -> String {
         "{name} | {} | {} | {} | {unshared} | {errors}",
         seconds.len(),
         figures.map(number).join(" | "),
-        stalls.len()
+        stalls(samples).len()
     )
 }
