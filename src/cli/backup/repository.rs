@@ -12,7 +12,7 @@
 //! Objects with other names are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::time::Duration;
 
@@ -166,6 +166,16 @@ impl Repository {
 
     pub(super) async fn put(&self, path: &Path, payload: impl Into<PutPayload>) -> Result<(), BackupError> {
         self.store.put(path, payload.into()).await.map(drop).map_err(|error| self.error(&error))
+    }
+
+    /// Flushes the parts that an upload into a directory has written. The store flushes only the whole file, which
+    /// stalls the commits of a node on the same disk.
+    pub(super) async fn flush_parts(&self, path: &Path) -> Result<(), BackupError> {
+        let Location::Directory(root) = &self.location else { return Ok(()) };
+        // No other upload has this object's name, so its partial file has the first number.
+        let partial = root.join(format!("{path}#1"));
+        let flush = move || File::open(&partial).map_or(Ok(()), |file| with_path(&partial, file.sync_data()));
+        Ok(tokio::task::spawn_blocking(flush).await.unwrap_or(Ok(()))?)
     }
 
     pub(super) async fn delete(&self, path: &Path) -> Result<(), BackupError> {

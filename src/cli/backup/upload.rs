@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 
 use super::manifest::ManifestError;
 use super::repository::{complete, file_path, spare_id};
-use super::{BackupError, Manifest, Meter, Part, Record, Repository};
+use super::{BackupError, Location, Manifest, Meter, Part, Record, Repository};
 use crate::cli::export_format::ExportedSettings;
 use crate::client::{Client, is_worth_retrying};
 use crate::kv::Error;
@@ -23,6 +24,8 @@ use crate::protocol::types::sync::Mutex;
 
 /// Size of one upload request. S3 allows 10,000 for an object.
 const PART_BYTES: u64 = 8 << 20;
+/// Size of one flushed write to a directory. Other flushes on that disk wait for it.
+const DIRECTORY_PART_BYTES: u64 = 2 << 20;
 /// Number of files in flight, each with one part in memory.
 const CONCURRENCY: usize = 4;
 /// A paced read takes at most this fraction of a second's bytes.
@@ -35,6 +38,7 @@ pub(crate) struct Uploader<'a> {
     client: &'a Client,
     env: Env,
     retry_for: Duration,
+    part_bytes: u64,
     read_bytes: u64,
     /// `None` if the rate is unlimited.
     pace: Option<Mutex<TokenBucket>>,
@@ -55,9 +59,13 @@ impl<'a> Uploader<'a> {
     /// `rate` is in bytes per second, and 0 is unlimited.
     pub(crate) fn new(repository: &'a Repository, client: &'a Client, rate: u64, retry_for: Duration) -> Self {
         let env = Env::real();
+        let part_bytes = match repository.location {
+            Location::S3 { .. } => PART_BYTES,
+            Location::Directory(_) => DIRECTORY_PART_BYTES,
+        };
         let read_bytes = if rate == 0 { MAX_READ_BYTES } else { (rate / READS_PER_SECOND).clamp(1, MAX_READ_BYTES) };
         let pace = (rate > 0).then(|| Mutex::new(TokenBucket::new(rate, read_bytes, env.clock.now())));
-        Self { repository, client, env, retry_for, read_bytes, pace, meter: Meter::default() }
+        Self { repository, client, env, retry_for, part_bytes, read_bytes, pace, meter: Meter::default() }
     }
 
     /// Repeats a request to the cluster while it fails for a reason that may pass.
@@ -159,22 +167,28 @@ impl<'a> Uploader<'a> {
         let repository = self.repository;
         let id = if source.is_spare { spare_id(source.id) } else { source.id.to_owned() };
         let path = file_path(&format!("{}-{id}", source.file.checksum));
-        if source.file.bytes <= PART_BYTES {
+        if source.file.bytes <= self.part_bytes {
             return repository.put(&path, self.read_part(source, 0, &mut blake3::Hasher::new()).await?).await;
         }
         let mut upload = repository.store.put_multipart(&path).await.map_err(|error| repository.error(&error))?;
-        let uploaded = self.upload_parts(source, &mut *upload).await;
+        let uploaded = self.upload_parts(source, &path, &mut *upload).await;
         if uploaded.is_err() {
             let _best_effort = upload.abort().await;
         }
         uploaded
     }
 
-    async fn upload_parts(&self, source: Source<'_>, upload: &mut dyn MultipartUpload) -> Result<(), BackupError> {
+    async fn upload_parts(
+        &self,
+        source: Source<'_>,
+        path: &Path,
+        upload: &mut dyn MultipartUpload,
+    ) -> Result<(), BackupError> {
         let mut hasher = blake3::Hasher::new();
-        for offset in (0..source.file.bytes).step_by(PART_BYTES as usize) {
+        for offset in (0..source.file.bytes).step_by(self.part_bytes as usize) {
             let part = self.read_part(source, offset, &mut hasher).await?;
             upload.put_part(part).await.map_err(|error| self.repository.error(&error))?;
+            self.repository.flush_parts(path).await?;
         }
         upload.complete().await.map(drop).map_err(|error| self.repository.error(&error))
     }
@@ -187,7 +201,7 @@ impl<'a> Uploader<'a> {
         hasher: &mut blake3::Hasher,
     ) -> Result<PutPayload, BackupError> {
         let damaged = || BackupError::DamagedSnapshot { member: member.to_owned(), file: file.name.clone() };
-        let (end, mut pieces) = (file.bytes.min(offset + PART_BYTES), Vec::<Bytes>::new());
+        let (end, mut pieces) = (file.bytes.min(offset + self.part_bytes), Vec::<Bytes>::new());
         while offset < end {
             let length = self.read_bytes.min(end - offset);
             self.wait_for_rate(length).await;
