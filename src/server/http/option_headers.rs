@@ -7,6 +7,7 @@ use http::HeaderMap;
 
 use super::fields;
 use super::problem::Problem;
+use crate::kv::admin::MEMBER_HEADER;
 use crate::kv::{Lifetime, wire};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::closest;
@@ -112,7 +113,8 @@ fn is_known(name: &str, value: &[u8]) -> bool {
         return value.iter().all(u8::is_ascii_digit);
     }
     let echoed = fields::OBJECT_RESPONSE_HEADERS.iter().chain(fields::COMMON_RESPONSE_HEADERS).map(|field| field.name);
-    name.starts_with(wire::META_PREFIX)
+    name == MEMBER_HEADER
+        || name.starts_with(wire::META_PREFIX)
         || request_headers().chain(echoed).any(|candidate| candidate.eq_ignore_ascii_case(name))
 }
 
