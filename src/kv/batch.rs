@@ -212,14 +212,16 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             && window.try_start(&operations[at])
         {
             waiting.pop_front();
-            let operation = operations[at].clone();
+            let operation = &operations[at];
             let spent = clock.now().since(began);
             let is_full = read >= MAX_RETURNED_BYTES;
             let was_wide = window.is_wide();
             let run = async move { (at, was_wide, run_operation(kv, operation, spent, is_full).await) };
             in_flight.push(match timelines.get(at).cloned() {
                 None => Either::Left(run),
-                timeline => Either::Right(RequestContext { timeline, ..RequestContext::current() }.scope(run)),
+                timeline => {
+                    Either::Right(Box::pin(RequestContext { timeline, ..RequestContext::current() }.scope(run)))
+                }
             });
         }
         let Some((at, was_wide, mut result)) = in_flight.next().await else { break };
@@ -249,7 +251,7 @@ fn too_many_bytes() -> Error {
     Error::refused(ErrorCode::Overloaded, detail)
 }
 
-async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration, full: bool) -> BatchResult {
+async fn run_operation<K: Kv + ?Sized>(kv: &K, item: &BatchItem, spent: Duration, full: bool) -> BatchResult {
     let left = item.timeout().saturating_sub(spent);
     let late = |code| Error::refused(code, "the batch timed out before this operation started; it was not applied");
     match item {
@@ -257,8 +259,11 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration,
         BatchItem::Write(request) if full && request.options.return_body => BatchResult::Wrote(Err(too_many_bytes())),
         BatchItem::Read(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
         BatchItem::Write(_) if left.is_zero() => BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout))),
-        BatchItem::Read(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
-        BatchItem::Write(mut request) => {
+        BatchItem::Read(id, options) => {
+            BatchResult::Read(kv.get(id.clone(), ReadOptions { timeout: left, ..options.clone() }).await)
+        }
+        BatchItem::Write(request) => {
+            let mut request = request.clone();
             request.options.timeout = left;
             request.add_delay(spent);
             BatchResult::Wrote(kv.submit(request).await)

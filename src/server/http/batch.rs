@@ -27,7 +27,7 @@ use super::route_table::{Call, Reply, json};
 use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
 use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
 use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
-use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, Update, wire};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, SiblingView, Update, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::json::{MAX_VALUES, count_values};
@@ -82,7 +82,7 @@ struct ItemResult {
     version: Option<String>,
     /// Replaces the error in `document`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<ItemError>,
+    error: Option<Box<ItemError>>,
     #[serde(skip)]
     report: Option<Report>,
 }
@@ -97,7 +97,7 @@ struct ItemError {
 
 impl ItemResult {
     fn new(mut document: ResultDocument, reason: Option<ErrorReason>) -> Self {
-        let error = document.error.take().map(|document| ItemError { document, reason });
+        let error = document.error.take().map(|document| Box::new(ItemError { document, reason }));
         Self { document, version: None, error, report: None }
     }
 
@@ -135,7 +135,11 @@ fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<ItemDocument
             .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
         Ok(ItemDocument { document, extra, update })
     };
-    operations.into_iter().enumerate().map(read).collect()
+    let mut documents = Vec::with_capacity(count);
+    for operation in operations.into_iter().enumerate() {
+        documents.push(read(operation)?);
+    }
+    Ok(documents)
 }
 
 /// The fields of an operation. Those of an update stay as written, because [`Json`] would round a long number.
@@ -311,7 +315,9 @@ async fn run_operations(
             .next()
             .map(|done| ItemResult { report: reports.next().flatten(), ..encode_result(api, &id, done, as_envelope) }),
     };
-    Ok(results.into_iter().filter_map(encode).collect())
+    let mut encoded = Vec::with_capacity(results.len());
+    encoded.extend(results.into_iter().filter_map(encode));
+    Ok(encoded)
 }
 
 fn operation(
@@ -376,27 +382,27 @@ fn encode_result(api: &Api, id: &ObjectId, done: BatchResult, as_envelope: bool)
 }
 
 /// Encodes a read result as a single GET would. With `as_envelope`, always lists the siblings.
-fn encode_read_result(id: &ObjectId, answer: ReadAnswer, as_envelope: bool) -> ResultDocument {
-    let siblings = answer.siblings.clone();
-    let mut result = ResultDocument::of_read(answer);
-    let (only, problem) = match siblings.as_slice() {
-        _ if as_envelope => return result,
-        [] => (None, Some(not_found(format!("{id} has no value")))),
-        [only] => (Some(only), None),
-        all => (None, Some(siblings_conflict(id, all.len(), ""))),
+fn encode_read_result(id: &ObjectId, mut answer: ReadAnswer, as_envelope: bool) -> ResultDocument {
+    let problem = match answer.siblings.len() {
+        _ if as_envelope => return ResultDocument::of_read(answer),
+        0 => Some(not_found(format!("{id} has no value"))),
+        1 => None,
+        count => Some(siblings_conflict(id, count, "")),
     };
+    let only = answer.siblings.pop_if(|view| problem.is_none() && view.value.is_some());
+    let mut result = ResultDocument::of_read(answer);
     if let Some(problem) = problem {
         let problem = problem.document();
         (result.status, result.outcome) = (problem.status, problem.outcome);
         result.siblings = result.siblings.filter(|siblings| !siblings.is_empty());
         result.error = Some(problem);
     }
-    if let Some((view, value)) = only.and_then(|view| Some((view, view.value.as_ref()?))) {
+    if let Some(SiblingView { value: Some(value), expires_at, .. }) = only {
         result.siblings = None;
         result.value_b64 = Some(wire::to_base64(&value.bytes));
-        result.content_type.clone_from(&value.content_type);
-        result.meta.clone_from(&value.meta);
-        result.expires_at = view.expires_at.map(crate::kv::wire::date::rfc3339);
+        result.content_type = value.content_type;
+        result.meta = value.meta;
+        result.expires_at = expires_at.map(crate::kv::wire::date::rfc3339);
     }
     result
 }
