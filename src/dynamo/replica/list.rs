@@ -113,6 +113,26 @@ impl Listing {
     }
 }
 
+/// The keys that a listing has merged so far.
+struct Page {
+    keys: Vec<(PartitionId, Bytes, LocalListEntry)>,
+    bytes: usize,
+    /// Number of keys without a value.
+    dead: usize,
+}
+
+impl Page {
+    fn push(&mut self, partition: PartitionId, key: Bytes, listed: LocalListEntry) {
+        self.bytes += key.len() + listed.record_bytes();
+        self.dead += usize::from(listed.siblings == 0);
+        self.keys.push((partition, key, listed));
+    }
+
+    fn is_full(&self, wanted: &RangeQuery) -> bool {
+        wanted.counted(self.keys.len(), self.dead) >= wanted.keys || self.bytes >= wanted.bytes
+    }
+}
+
 /// Keys read from one partition, and the key up to which they are complete.
 type ListChunk = (Vec<(Bytes, LocalListEntry)>, Option<Bytes>);
 /// The chunks read by one storage job, with their stream indexes.
@@ -154,14 +174,21 @@ impl Replica {
         streams.iter().for_each(|_| _ = merge.open(wanted.after.clone()));
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
-        let (mut keys, mut bytes, mut loaded_bytes) = (Vec::with_capacity(piece), 0, 0);
-        let mut dead = 0;
+        let mut page = Page { keys: Vec::with_capacity(piece), bytes: 0, dead: 0 };
+        let mut loaded_bytes = 0;
         // On a slow disk, the merge must leave time to reach every partition, and then to load the first keys' records.
         let began = self.inner.clock.now();
         let defer_records_at = began + deadline.since(began) / 4;
         let load_records_at = if wanted.records { began + deadline.since(began) / 2 } else { deadline };
-        loop {
-            let merge_until = if keys.is_empty() { deadline } else { load_records_at };
+        'merge: loop {
+            for (key, listed) in merge.take_if_single() {
+                page.push(streams[0], key, listed);
+                if page.is_full(wanted) {
+                    listing.whole = page.keys.last().map(|(_, key, _)| key.clone());
+                    break 'merge;
+                }
+            }
+            let merge_until = if page.keys.is_empty() { deadline } else { load_records_at };
             match merge.advance() {
                 MergeStep::Done => {
                     listing.whole = end;
@@ -169,11 +196,9 @@ impl Replica {
                 }
                 MergeStep::Key(key, entries) => {
                     for (at, listed) in entries {
-                        bytes += key.len() + listed.record_bytes();
-                        dead += usize::from(listed.siblings == 0);
-                        keys.push((streams[at], key.clone(), listed));
+                        page.push(streams[at], key.clone(), listed);
                     }
-                    if wanted.counted(keys.len(), dead) >= wanted.keys || bytes >= wanted.bytes {
+                    if page.is_full(wanted) {
                         listing.whole = Some(key);
                         break;
                     }
@@ -206,6 +231,7 @@ impl Replica {
                 }
             }
         }
+        let mut keys = page.keys;
         if wanted.records && keys.iter().any(|(.., listed)| wanted.lacks_record(listed)) {
             keys = self.load_deferred_records(keys, wanted, deadline, &mut listing).await?;
         }
@@ -345,8 +371,10 @@ impl Shard {
         budget.entries = budget.entries.saturating_sub(8);
         for (scanned, entry) in (1..).zip(entries) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
-            let key = wanted.range.position_of(stored.slice(head..));
-            passed.push(key.clone());
+            // The first clone of a position would allocate, so the last one is derived again.
+            let position = || wanted.range.position_of(stored.slice(head..));
+            let key = position();
+            passed.extend(wanted.range.is_plain().then(position));
             if last_key.is_some_and(|last_key| key > last_key) {
                 remember(&passed, false);
                 return Ok((keys, None));
@@ -354,11 +382,11 @@ impl Shard {
             budget.entries = budget.entries.saturating_sub(1);
             if let Some(listed) = self.list_entry(partition, &stored, &entry, wanted, &mut records, budget)? {
                 dead += usize::from(listed.siblings == 0);
-                keys.push((key.clone(), listed));
+                keys.push((key, listed));
             }
             if wanted.counted(keys.len(), dead) >= max || scanned >= keys.len() + MAX_SKIPPED || budget.is_spent() {
                 remember(&passed, false);
-                return Ok((keys, Some(key)));
+                return Ok((keys, Some(position())));
             }
         }
         remember(&passed, true);

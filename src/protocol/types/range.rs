@@ -91,7 +91,8 @@ impl ListRange {
         if !self.reverse {
             return position;
         }
-        let mut key = Vec::with_capacity(position.len());
+        // Spare capacity would cost `Bytes` a second allocation.
+        let mut key = Vec::with_capacity(position.len().saturating_sub(2));
         let mut bytes = position.into_iter();
         while let Some(byte) = bytes.next() {
             if byte == u8::MAX && bytes.next() != Some(ZERO) {

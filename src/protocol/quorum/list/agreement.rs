@@ -20,11 +20,13 @@ pub(crate) struct Compared<T> {
 
 pub(crate) fn compare<T>(replies: Vec<KeyRangeReply<T>>) -> Compared<T> {
     let upto = replies.iter().filter_map(|reply| reply.whole.clone()).min();
+    // Usually the other replicas have sent only a digest of the page, so there is one reply.
+    let copies = replies.len().min(2);
     let mut keys = BTreeMap::<Bytes, Vec<T>>::new();
     for (key, entry) in replies.into_iter().flat_map(|reply| reply.keys) {
         // Beyond that, a reply that lacks the key says nothing about it.
         if upto.as_ref().is_none_or(|upto| key <= *upto) {
-            keys.entry(key).or_default().push(entry);
+            keys.entry(key).or_insert_with(|| Vec::with_capacity(copies)).push(entry);
         }
     }
     Compared { keys, upto }

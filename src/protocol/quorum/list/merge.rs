@@ -108,6 +108,17 @@ impl<T> Merge<T> {
         self.streams[index] = Stream { buffered: VecDeque::new(), whole: None };
     }
 
+    /// Takes all buffered keys if there is only one stream, because they need no merging.
+    pub(crate) fn take_if_single(&mut self) -> VecDeque<(Bytes, T)> {
+        if self.streams.len() != 1 {
+            return VecDeque::new();
+        }
+        self.remove_position(0);
+        let keys = std::mem::take(&mut self.streams[0].buffered);
+        self.insert_position(0);
+        keys
+    }
+
     /// Returns the next key, or the streams that must be fed first.
     pub fn advance(&mut self) -> MergeStep<T> {
         let key = match self.order.first() {
