@@ -21,6 +21,9 @@ const SHORT_SYNCS: &str = "strict_bytes_per_sync=true;allow_fallocate=false";
 /// much lower limit would fill level 0 with small files and stall writes.
 const FEW_RANGE_DELETIONS: &str = "memtable_max_range_deletions=1000";
 
+/// Size of the write buffers from which they keep insert hints. Each takes 250 bytes, which would fill a smaller memtable.
+const MIN_HINTED_BUFFERS: usize = 64 << 20;
+
 pub(super) fn db_options(options: &RocksOptions) -> Options {
     let mut db = Options::default().get_options_from_string(SHORT_SYNCS).expect("RocksDB knows these options");
     db.create_if_missing(true);
@@ -113,8 +116,9 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     // Filters stay whole and pinned, at 10 bits per key: RocksDB ignores a corrupt filter, but a corrupt filter
     // partition makes its whole file unreadable.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-    let mut family =
-        Options::default().get_options_from_string(FEW_RANGE_DELETIONS).expect("RocksDB knows this option");
+    let mut family = Options::default()
+        .get_options_from_string(memtable_settings(keyspace, options))
+        .expect("RocksDB knows these options");
     family.set_write_buffer_size(options.write_buffers / 4);
     family.set_max_compaction_bytes(COMPACTION_INPUT);
     family.set_compression_type(DBCompressionType::Lz4);
@@ -139,6 +143,17 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     }
     family.set_block_based_table_factory(&table);
     family
+}
+
+/// Lets an insert search the memtable from the last one in its partition, instead of from the top.
+fn memtable_settings(keyspace: Option<Keyspace>, options: &RocksOptions) -> String {
+    let prefix_bytes = match keyspace.filter(|_| options.write_buffers >= MIN_HINTED_BUFFERS) {
+        Some(Keyspace::Objects | Keyspace::Index) => 4,
+        // A row of the census has two bytes before its partition.
+        Some(Keyspace::Merkle) => 6,
+        Some(Keyspace::Meta | Keyspace::Hints) | None => return FEW_RANGE_DELETIONS.to_owned(),
+    };
+    format!("{FEW_RANGE_DELETIONS};memtable_insert_with_hint_prefix_extractor=capped:{prefix_bytes}")
 }
 
 /// Returns the settings that compress the last level with `algorithm`.
