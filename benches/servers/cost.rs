@@ -12,6 +12,7 @@ use crate::callgrind::{Callgrind, Counts};
 use crate::case::{VALUE, retry};
 use crate::client::{self, BUCKET, Client, Protocol};
 use crate::cluster::Cluster;
+use crate::growth::api::wait_for;
 use crate::launch::{self, Plan};
 use crate::load::{self, CONNECTIONS};
 use crate::measurement::Measurement;
@@ -25,6 +26,7 @@ const READ_KEYS: u64 = 500;
 const COUNTED_CONNECTIONS: u64 = 16;
 /// Time over which the work of idle nodes is counted. Callgrind makes requests slow, and so that work a large share.
 const IDLE_TIME: Duration = Duration::from_secs(3);
+const PURGE_DEADLINE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy)]
 enum Request {
@@ -71,6 +73,12 @@ impl Nodes {
         for index in 0..READ_KEYS {
             retry(async || client.send("PUT", &format!("{CACHE}/{}", load::key(index)), VALUE).await).await?;
         }
+        // The nodes search each partition for a new bucket's old data, which must not count as the work of idle nodes.
+        let has_purged = async || {
+            sleep(IDLE_TIME).await;
+            cluster.metric(0..3, "purging_buckets").await.map(|buckets| buckets == 0.0)
+        };
+        wait_for("the purge", PURGE_DEADLINE, has_purged).await?;
         Ok(Self { cluster, next_new_key: Cell::new(READ_KEYS) })
     }
 
@@ -159,6 +167,10 @@ async fn count(options: &Options, builds: &[Build<'_>]) -> Result<String> {
                 cells(replica),
                 each(total)
             ));
+        }
+        let forwarded = nodes.cluster.metric(0..3, "handovers_total").await?;
+        if forwarded > 0.0 {
+            eprintln!("warning: {}: a slow node forwarded {forwarded} requests, which raises the counts", build.name);
         }
     }
     let header = "Request | Version | Coordinator's instructions | Allocations | Busier replica's instructions | \
