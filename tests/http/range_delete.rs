@@ -23,9 +23,9 @@ async fn keys(kv: &Arc<dyn Kv>, bucket: &str) -> Vec<String> {
 
 async fn check_kinds(kv: &Arc<dyn Kv>) {
     for (bucket, settings) in [
-        ("siblings", json!({"blind_writes": "reject", "protected": true, "group_by": "/"})),
         ("lww", json!({"mode": "lww"})),
         ("counter", json!({"mode": "counter"})),
+        ("siblings", json!({"blind_writes": "reject", "protected": true, "group_by": "/"})),
         ("linearizable", json!({"mode": "linearizable"})),
         ("conditional", json!({"mode": "linearizable", "blind_writes": "reject"})),
     ] {

@@ -230,7 +230,6 @@ pub(super) const TABLE: &[Endpoint] = &[
         body: Some(json_of::<BatchDocument>()),
         example: r#"{"ops":[{"op":"put","bucket":"carts","key":"cleo","value":"a pear"},{"op":"get","bucket":"carts","key":"anna"}]}"#,
         answers: &[Success {
-            headers: fields::BATCH_RESPONSE_HEADERS,
             description: "one result per operation, in request order, including failures",
             ..ok(&[json_of::<Results>()])
         }],

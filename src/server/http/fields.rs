@@ -419,16 +419,19 @@ pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[
 /// Headers of a 304, which shows no siblings and therefore has no context.
 pub(super) const NOT_MODIFIED_HEADERS: &[FieldSpec] =
     &[RESPONSE_FLOOR, ETAG, VERSION, SIBLINGS, REPLICAS, LAYOUT, SLOPPY, TIMING, AGE, CACHE_STATUS, GRANTED_LEASE];
-pub(super) const BATCH_RESPONSE_HEADERS: &[FieldSpec] = &[TIMING];
+/// Headers of every request that takes `explain`.
+pub(super) const EXPLAIN_RESPONSE_HEADERS: &[FieldSpec] = &[TIMING];
 pub(super) const BUCKET_RESPONSE_HEADERS: &[FieldSpec] =
     &[field("ETag", ValueFormat::Text, "version of the bucket's settings; omitted if it is not configured")];
+const RETRY_AFTER: FieldSpec = field("Retry-After", COUNT, "minimum seconds to wait before retrying, with jitter");
 /// Additional headers of error responses, by status.
 pub(super) const ERROR_RESPONSE_HEADERS: &[(u16, FieldSpec)] = &[
     (401, field("WWW-Authenticate", ValueFormat::Text, "the required authentication scheme")),
     (405, field("Allow", ValueFormat::Text, "the supported methods")),
     (412, field("ETag", ValueFormat::Text, "after a write, the key's current ETag, unless it has no value")),
     (412, VERSION),
-    (503, field("Retry-After", COUNT, "minimum seconds to wait before retrying, with jitter")),
+    (429, RETRY_AFTER),
+    (503, RETRY_AFTER),
 ];
 
 impl FieldSpec {

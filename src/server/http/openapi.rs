@@ -152,7 +152,7 @@ impl Schemas {
         let guarded = endpoint.requirement() != Requirement::Public;
         let mut responses = Map::new();
         for answer in endpoint.answers {
-            responses.insert(answer.status.to_string(), self.success_response(answer, endpoint.path));
+            responses.insert(answer.status.to_string(), self.success_response(answer, endpoint));
         }
         let mut problems: BTreeMap<u16, Vec<Code>> = BTreeMap::new();
         let unauthorized = [of(ErrorCode::Unauthorized), codes::FORBIDDEN];
@@ -190,9 +190,12 @@ impl Schemas {
         operation
     }
 
-    fn success_response(&mut self, answer: &Success, path: &str) -> Value {
+    fn success_response(&mut self, answer: &Success, endpoint: &Endpoint) -> Value {
+        let path = endpoint.path;
+        let explained = fields::EXPLAIN_RESPONSE_HEADERS.iter().filter(|_| endpoint.parameters.contains(&"explain"));
+        let specs = fields::COMMON_RESPONSE_HEADERS.iter().chain(answer.headers).chain(explained);
         let description = if answer.description.is_empty() { "success" } else { answer.description };
-        let mut response = json!({"description": description, "headers": headers(fields::COMMON_RESPONSE_HEADERS.iter().chain(answer.headers))});
+        let mut response = json!({"description": description, "headers": headers(specs)});
         if !answer.forms.is_empty() {
             let content = answer.forms.iter().map(|BodyFormat { media_type, schema }| {
                 ((*media_type).to_owned(), json!({"schema": schema(&mut self.responses)}))
