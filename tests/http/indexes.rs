@@ -125,8 +125,9 @@ async fn check_routes(cluster: &Cluster) {
     until("the index is ready", async || send("GET", "indexes/i", "").await.json()["ready"] == true).await;
     let first = send("GET", "keys?index=i&limit=1&compact=1&explain=1", "").await.json();
     assert_eq!(first["keys"][0]["term"], json!([long, long, long, long]));
-    // A listing explains only its calls to other nodes, and at level `one` it would make none.
-    assert!(first["explain"]["replicas"][0].is_object(), "not at the bucket's r: {}", first["explain"]);
+    // At level `one`, n1 would answer alone.
+    let replicas = first["explain"]["replicas"].as_array().unwrap();
+    assert!(replicas.iter().any(|replica| replica["node"] != "n1"), "not at the bucket's r: {replicas:?}");
     let second = send("GET", &format!("keys?index=i&cursor={}", first["cursor"].as_str().unwrap()), "").await.json();
     assert!(second["keys"][0]["key"].as_str().unwrap().ends_with('2') && second["cursor"].is_null());
     for (query, cause) in [
