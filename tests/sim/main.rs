@@ -38,6 +38,8 @@ mod guard_rails;
 mod handoffs;
 mod hedging;
 mod hints;
+#[cfg(feature = "unstable")]
+mod indexes;
 mod injected_bugs;
 #[cfg(feature = "unstable")]
 mod intercept;
@@ -58,6 +60,7 @@ mod older_fields;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
+mod pages;
 #[cfg(feature = "unstable")]
 mod product;
 mod queues;

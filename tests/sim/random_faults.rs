@@ -1,11 +1,12 @@
 //! Random fault injection: runs are deterministic per seed, and none violates an invariant.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use quorate::env::unstable::NO_SHORT_READ_PATH;
-use quorate::sim::drive::{Options, Report, RunScenario, run};
-use quorate::sim::history;
+use quorate::sim::drive::{Options, Report, RunScenario, run, run_with_batches};
+use quorate::sim::history::{self, Event, Line};
 use quorate::sim::tally::SimStats;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -22,7 +23,7 @@ fn run_default(seed: u64, length: Duration) -> Report {
 }
 
 fn run_variety(variety: RunScenario, seed: u64, length: Duration) -> Report {
-    run(&Options::with(variety, seed, length)).unwrap()
+    run_with_batches(&Options::with(variety, seed, length)).unwrap()
 }
 
 /// Number of seeds in a full run, and the minimum at which rare-event coverage is checked.
@@ -44,21 +45,31 @@ fn run_sweep(variety: RunScenario, count: u64, never: impl Fn(&SimStats) -> Vec<
     let mut total = SimStats::default();
     let mut failed = Vec::new();
     let missing = |total: &SimStats| if seed_count() < FULL_SEEDS { Vec::new() } else { never(total) };
+    let mut batched = 0;
     let mut run = 0;
     while run < count || (run < count * MAX_EXTENSION && !missing(&total).is_empty()) {
         let seed = first.wrapping_add(run);
         let report = run_variety(variety, seed, length());
         total.add(&report.tally);
+        batched += successes_in_batches(&report);
         if !report.violations.is_empty() {
             eprintln!("{report}");
             failed.push(seed);
         }
         run += 1;
     }
-    eprintln!("{variety:?}: {run} seeds: {total}");
+    eprintln!("{variety:?}: {run} seeds: {total}; {batched} successes in batches");
     assert!(failed.is_empty(), "{variety:?}: {} of {run} seeds violated an invariant: {failed:?}", failed.len());
+    assert!(batched > 0, "no operation of a batch succeeded");
     assert_eq!(total.clashes, 0, "one dot with two values");
     assert_eq!(missing(&total), [""; 0], "expected events that occurred in none of {run} seeds");
+}
+
+fn successes_in_batches(report: &Report) -> usize {
+    let is_batched =
+        |line: &&Line| matches!(&line.event, Event::Invoke(invoke) if invoke.client >= 1000 && !invoke.last);
+    let batched: BTreeSet<_> = report.history.iter().filter(is_batched).map(|line| line.op).collect();
+    report.history.iter().filter(|line| matches!(line.event, Event::Ok(_)) && batched.contains(&line.op)).count()
 }
 
 fn seed_count() -> u64 {
@@ -177,8 +188,8 @@ fn regression_seeds_pass() {
         (Members, 6_453_668_554_685, "digest reads from the key index left a corrupt record for the final audit"),
     ];
     for (variety, seed, what) in found {
-        let report = run_variety(variety, seed, Duration::from_secs(60));
-        assert!(report.violations.is_empty(), "{what}\n{report}");
+        let report = run(&Options::with(variety, seed, Duration::from_secs(60))).unwrap();
+        assert!(report.violations.is_empty(), "{what}\n{report}\nwith QUORATE_BATCHES=0");
     }
 }
 
@@ -206,7 +217,7 @@ pub(crate) fn log_if_requested() -> Option<tracing::subscriber::DefaultGuard> {
 }
 
 /// Replays `QUORATE_SEED`. `QUORATE_HISTORY` names a file for the history, and `QUORATE_LOG` sets a log filter such as
-/// `info`.
+/// `info`. `QUORATE_BATCHES=0` leaves out the batches, as the regression seeds do.
 #[test]
 fn replay() {
     let Some(seed) = number("QUORATE_SEED") else {
@@ -222,7 +233,8 @@ fn replay() {
         Ok("Everything") => RunScenario::Everything,
         _ => RunScenario::Members,
     };
-    let report = run_variety(variety, seed, length());
+    let drive = if number("QUORATE_BATCHES") == Some(0) { run } else { run_with_batches };
+    let report = drive(&Options::with(variety, seed, length())).unwrap();
     eprintln!("{report}");
     if let Ok(path) = std::env::var("QUORATE_HISTORY") {
         report.faults.events.iter().for_each(|event| eprintln!("{:?} {:?}", event.at, event.fault));

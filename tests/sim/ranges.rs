@@ -11,13 +11,15 @@ use quorate::env::Entropy;
 use quorate::env::unstable::RANGE_TRUSTS_ONE_REPLY;
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::sim::Batcher;
 use quorate::sim::cluster::{NodeWrappers, Setup};
-use quorate::sim::time::SimTime;
+use quorate::sim::time::{SimClock, SimTime};
 use quorate::transport::messages::RequestBody;
 use quorate::{Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, ObjectId, ReadOptions, WriteOptions};
 use serde_json::json;
 
 use crate::down_members::admit;
+use crate::pages::all_pages;
 use crate::sloppy::{SECOND, kill_and_wait, sim};
 use crate::sweep::scenario_seeds;
 use crate::world::{World, id, is_message};
@@ -38,18 +40,8 @@ fn room(r: Level, limit: usize) -> ListOptions {
     ListOptions { prefix: "room/".into(), values: true, r, limit, ..ListOptions::default() }
 }
 
-/// Follows the cursors to the end.
-async fn list(kv: &dyn Kv, range: &ListRange, mut options: ListOptions) -> Result<Vec<RangeKey>, Error> {
-    let mut keys = Vec::new();
-    loop {
-        let page = kv.list_range(bucket(), range.clone(), options.clone()).await?;
-        assert!(page.gaps.is_empty() && page.keys.len() <= options.limit, "{page:?}");
-        keys.extend(page.keys);
-        options.cursor = page.cursor;
-        if options.cursor.is_none() {
-            return Ok(keys);
-        }
-    }
+async fn list(kv: &dyn Kv, range: &ListRange, options: ListOptions) -> Result<Vec<RangeKey>, Error> {
+    all_pages(kv, bucket(), range, options).await
 }
 
 fn values_of(key: &RangeKey) -> Vec<Bytes> {
@@ -158,9 +150,7 @@ async fn disturb(world: &World, entropy: &Entropy) {
     for round in 0..16 {
         let victim = entropy.below(4) as usize;
         match round % 4 {
-            0 => world.lose(move |_, to, body| {
-                to == victim && matches!(body, RequestBody::Write(_) | RequestBody::Writes(_))
-            }),
+            0 => world.lose_writes_to(victim),
             1 => world.isolate(&[victim]).await,
             2 => world.kill(victim),
             _ => world.cluster.pause(victim),
@@ -193,19 +183,37 @@ fn violations(seed: u64, mode: &'static str, r: Level, broken: Option<&'static s
         let succeeded = Cell::new(0);
         let any_node =
             || std::iter::repeat_with(|| world.cluster.kv(entropy.below(4) as usize)).flatten().next().unwrap();
-        let write = async |index: usize| {
-            for number in (1..).take_while(|_| !is_over.get()) {
-                let is_put = entropy.below(2) == 0;
-                if !is_put {
-                    histories.borrow_mut()[index].last_delete = number;
-                }
-                let value = is_put.then(|| number.to_string().into());
-                match replace(&*any_node(), id(BUCKET, &keys[index]), value, Level::Quorum).await {
-                    Ok(()) => histories.borrow_mut()[index].acknowledged = Some((number, is_put)),
-                    Err(_) => histories.borrow_mut()[index].uncertain.push(number),
-                }
-                time.sleep(SECOND * (1 + entropy.below(30) as u32) / 10).await;
+        let write = async |kv: &dyn Kv, index: usize, number: u64| {
+            let is_put = entropy.below(2) == 0;
+            if !is_put {
+                histories.borrow_mut()[index].last_delete = number;
             }
+            let value = is_put.then(|| number.to_string().into());
+            let result = replace(kv, id(BUCKET, &keys[index]), value, Level::Quorum).await;
+            match result {
+                Ok(()) => histories.borrow_mut()[index].acknowledged = Some((number, is_put)),
+                Err(_) => histories.borrow_mut()[index].uncertain.push(number),
+            }
+            result.is_ok()
+        };
+        let pause = || time.sleep(SECOND * (1 + entropy.below(30) as u32) / 10);
+        let write_singly = async |index: usize| {
+            for number in (1..).take_while(|_| !is_over.get()) {
+                write(&*any_node(), index, number).await;
+                pause().await;
+            }
+        };
+        let (batched, single): (Vec<_>, Vec<_>) = (0..keys.len()).partition(|index| index % 3 == 0);
+        let write_batches = async {
+            let mut whole_batches = 0;
+            for number in (1..).take_while(|_| !is_over.get()) {
+                let batcher = Batcher::new(world.cluster.nodes(), entropy.below(4) as u32, SimClock::new(time));
+                let acknowledged = join_all(batched.iter().map(|index| write(&batcher, *index, number))).await;
+                whole_batches +=
+                    usize::from(batcher.largest_batch() == batched.len() && !acknowledged.contains(&false));
+                pause().await;
+            }
+            assert!(whole_batches > 2, "only {whole_batches} batches succeeded");
         };
         let read = async |group: usize| {
             while !is_over.get() {
@@ -231,7 +239,8 @@ fn violations(seed: u64, mode: &'static str, r: Level, broken: Option<&'static s
             disturb(&world, &entropy).await;
             is_over.set(true);
         };
-        tokio::join!(join_all((0..keys.len()).map(write)), join_all((0..3).map(read)), Box::pin(faults));
+        let writers = join_all(single.into_iter().map(write_singly));
+        tokio::join!(writers, write_batches, join_all((0..3).map(read)), Box::pin(faults));
         let tally = world.cluster.tally();
         assert!(succeeded.get() > 300 && tally.transfers > 0 && tally.collected > 0, "{succeeded:?} ranges; {tally}");
         violations.take()

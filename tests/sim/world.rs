@@ -177,6 +177,10 @@ impl World {
         *self.loses.lock().unwrap() = Some(Arc::new(loses));
     }
 
+    pub(crate) fn lose_writes_to(&self, machine: usize) {
+        self.lose(move |_, to, body| to == machine && matches!(body, RequestBody::Write(_) | RequestBody::Writes(_)));
+    }
+
     /// Sets or removes the firewall's rule, and returns the number of calls that the previous one blocked.
     pub(crate) fn block(&self, fault: Option<LinkFault>) -> u64 {
         std::mem::replace(&mut *self.firewall.lock().unwrap(), Firewall { fault, blocked_calls: 0 }).blocked_calls

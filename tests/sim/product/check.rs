@@ -9,7 +9,8 @@ use std::time::Duration;
 use quorate::Outcome;
 
 use super::coverage::{Coverage, Event};
-use super::history::{History, KeyHistory, Purge, Reach, Read, Timing, Write};
+use super::history::{History, KeyHistory, Purge, Reach, Read, Source, Timing, Write};
+use super::items::terms_of;
 use super::operator::BUCKET_TTL;
 use super::plan::{BucketPlan, Feature, Kind};
 
@@ -32,6 +33,16 @@ pub(super) struct Assumptions {
     pub(super) has_fixed_regions: bool,
 }
 
+impl Assumptions {
+    pub(super) const ALL: Self = Self {
+        has_true_clocks: true,
+        has_true_timestamps: true,
+        keeps_every_copy: true,
+        has_overlapping_quorums: true,
+        has_fixed_regions: true,
+    };
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rule {
     /// The item's write was refused, or had not begun.
@@ -42,11 +53,13 @@ pub(super) enum Rule {
     SurvivedContext,
     SurvivedPurge,
     SurvivedTtl,
+    StrayRow,
 }
 
 #[derive(Debug)]
 pub(super) struct Violation {
     pub(super) rule: Rule,
+    pub(super) is_in_query: bool,
     detail: String,
 }
 
@@ -56,7 +69,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Returns the first violation of each key.
+/// Returns the first stray row, and the first violation of each key.
 pub(super) fn violations(
     bucket: &BucketPlan,
     history: &History,
@@ -69,9 +82,10 @@ pub(super) fn violations(
         let mut detail = format!("item {item} of {name} in {bucket:?}\n  {read:?}");
         detail.extend(key.writes.iter().enumerate().map(|(item, write)| format!("\n  {item}: {write:?}")));
         detail.extend(history.purges.iter().map(|purge| format!("\n  {purge:?}")));
-        Some(Violation { rule, detail })
+        Some(Violation { rule, is_in_query: matches!(read.source, Source::Query | Source::GroupQuery), detail })
     };
-    history.keys.iter().filter_map(first_violation).collect()
+    let stray = |row| Violation { rule: Rule::StrayRow, is_in_query: true, detail: format!("{row} of {bucket:?}") };
+    history.stray_rows.iter().take(1).map(stray).chain(history.keys.iter().filter_map(first_violation)).collect()
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -143,6 +157,7 @@ impl Checker<'_> {
             // A creation may hide only what no quorum has acknowledged.
             let may_be_stranded = write.reach == Reach::Few || write.call.outcome == Outcome::Unknown;
             read.items.contains(&item)
+                || read.only_term.is_some_and(|term| !terms_of(item).contains(&term))
                 || write.is_delete
                 || write.is_cached
                 || may_be_stranded && self.key.stranded.contains(&item)

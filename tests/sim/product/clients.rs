@@ -2,15 +2,17 @@
 
 use std::ops::Range;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quorate::kv::ErrorReason;
 use quorate::listing::{ListOptions, ListRange};
-use quorate::{ContextToken, WriteOptions, WriteRequest};
+use quorate::sim::Batcher;
+use quorate::{ContextToken, Kv, WriteOptions, WriteRequest};
 use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, ReadAnswer, ReadOptions, SiblingView};
 
 use super::coverage::Event;
 use super::history::{Call, Reach, Read, Source, Write};
-use super::items::{MAX_ITEMS, adding, items_in};
+use super::items::{MAX_ITEMS, adding, document, items_in};
+use super::multi_key;
 use super::plan::{Feature, Kind, MS, Start};
 use super::run::BucketRun;
 use crate::sloppy::SECOND;
@@ -21,24 +23,41 @@ pub(super) const KEYS: [&str; 5] = ["a/0", "a/1", "a/2", "b/0", "b/1"];
 const GROUP: Range<usize> = 0..3;
 const WRITERS: usize = 3;
 
+/// The node that gets a request, and the batch that carries it, if any.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    pub(super) machine: usize,
+    pub(super) batcher: Option<&'a Batcher>,
+}
+
+impl<'a> Route<'a> {
+    pub(super) fn to(machine: usize) -> Self {
+        Self { machine, batcher: None }
+    }
+
+    fn client(self, direct: &'a dyn Kv) -> &'a dyn Kv {
+        self.batcher.map_or(direct, |batcher| batcher)
+    }
+}
+
 /// A request's level, and the replicas that it therefore reaches.
 #[derive(Clone, Copy)]
 pub(super) struct Consistency {
-    level: Level,
+    pub(super) level: Level,
     is_sloppy: bool,
-    reach: Reach,
+    pub(super) reach: Reach,
 }
 
 impl Consistency {
     pub(super) const AT_REST: Self = Self::strict(Level::All, Reach::AllAtRest);
-    const QUORUM: Self = Self::strict(Level::Quorum, Reach::Majority);
+    pub(super) const QUORUM: Self = Self::strict(Level::Quorum, Reach::Majority);
     const ALL: Self = Self::strict(Level::All, Reach::All);
 
     const fn strict(level: Level, reach: Reach) -> Self {
         Self { level, is_sloppy: false, reach }
     }
 
-    fn for_read(bucket: &BucketRun<'_>, machine: usize) -> Self {
+    pub(super) fn for_read(bucket: &BucketRun<'_>, machine: usize) -> Self {
         let BucketRun { run, plan, .. } = bucket;
         if plan.has(Feature::LocalLevels) && run.plan.has_regions && run.entropy.chance(0.7) {
             return Self::strict(Level::LocalQuorum, Reach::Region { is_remote: run.plan.is_remote(machine) });
@@ -71,7 +90,7 @@ pub(super) async fn run(bucket: &BucketRun<'_>) {
         run.cluster.time().sleep(10 * MS).await;
     }
     let writers = async {
-        join_all((0..WRITERS).map(|_| write_repeatedly(bucket))).await;
+        join(join_all((0..WRITERS).map(|_| write_repeatedly(bucket))), Box::pin(multi_key::run(bucket))).await;
         bucket.has_writers.set(false);
     };
     tokio::join!(writers, Box::pin(read_repeatedly(bucket)));
@@ -90,18 +109,26 @@ async fn write_repeatedly(bucket: &BucketRun<'_>) {
         let mut context = None;
         if run.entropy.chance(0.3) {
             let machine = run.any_machine();
-            let read = get(bucket, machine, key, Consistency::for_read(bucket, machine)).await;
+            let read = get(bucket, Route::to(machine), key, Consistency::for_read(bucket, machine)).await;
             context = read.ok().map(|(read, answer)| (read, answer.context));
         }
-        write(bucket, key, context).await;
+        write(bucket, Route::to(run.any_machine()), key, context).await;
     }
 }
 
-async fn write(bucket: &BucketRun<'_>, key: &'static str, context: Option<(Read, ContextToken)>) {
+pub(super) async fn write(
+    bucket: &BucketRun<'_>,
+    route: Route<'_>,
+    key: &'static str,
+    context: Option<(Read, ContextToken)>,
+) {
     let BucketRun { run, plan, history, .. } = bucket;
-    let mut call = bucket.begin(run.any_machine());
+    let mut call = bucket.begin(route.machine);
     let Consistency { level, is_sloppy, reach } = Consistency::for_write(bucket, call.machine);
     let item = history.borrow_mut().key(key).writes.len();
+    if item == MAX_ITEMS {
+        return;
+    }
     let is_delete = item > 0 && run.entropy.chance(0.25);
     // An update that removes nothing has no use for a context.
     let (context, token) = context.filter(|_| is_delete || !plan.kind.is_mergeable()).unzip();
@@ -113,13 +140,20 @@ async fn write(bucket: &BucketRun<'_>, key: &'static str, context: Option<(Read,
         ttl: ttl.map_or(Lifetime::Unsaid, Lifetime::For),
         ..WriteOptions::default()
     };
-    let request =
-        if is_delete { WriteRequest::delete(bucket.id(key)) } else { adding(call.kind, bucket.id(key), item) };
+    let request = if is_delete {
+        WriteRequest::delete(bucket.id(key))
+    } else if plan.has(Feature::Indexes) {
+        WriteRequest::put(bucket.id(key), document(item))
+    } else {
+        adding(call.kind, bucket.id(key), item)
+    };
     history.borrow_mut().key(key).writes.push(Write { call, reach, is_delete, context, ttl, is_cached: false });
 
-    let result = bucket.send(&mut call, async |kv, _| kv.submit(request.with_options(options)).await).await;
+    let result =
+        bucket.send(&mut call, async |kv, _| route.client(&*kv).submit(request.with_options(options)).await).await;
     run.coverage.count(Event::WriteBegan(call.timing));
     match result {
+        Ok(_) if route.batcher.is_some() => run.coverage.count(Event::AcknowledgedInBatch),
         Ok(_) => run.coverage.count(Event::Acknowledged(call.kind)),
         Err(error) if error.outcome == Outcome::Unknown => run.coverage.count(Event::UnknownOutcome),
         Err(error) if is_limit(&error) => run.coverage.count(Event::RefusedByLimit),
@@ -146,7 +180,7 @@ async fn read_repeatedly(bucket: &BucketRun<'_>) {
         match run.entropy.below(4) {
             0 => drop(list(bucket, machine, 0..KEYS.len(), consistency).await),
             1 => drop(list(bucket, machine, GROUP, consistency).await),
-            _ => drop(get(bucket, machine, pick(run.entropy, &KEYS), consistency).await),
+            _ => drop(get(bucket, Route::to(machine), pick(run.entropy, &KEYS), consistency).await),
         }
     }
 }
@@ -159,21 +193,22 @@ pub(super) fn record(
     source: Source,
     siblings: &[SiblingView],
 ) -> Read {
-    let read = Read { call, reach, source, items: items_in(siblings) };
+    let read = Read { call, reach, source, items: items_in(siblings), only_term: None };
     bucket.history.borrow_mut().key(key).reads.push(read.clone());
     read
 }
 
 pub(super) async fn get(
     bucket: &BucketRun<'_>,
-    machine: usize,
+    route: Route<'_>,
     key: &'static str,
     consistency: Consistency,
 ) -> Result<(Read, ReadAnswer), Error> {
     let options = ReadOptions { r: consistency.level, ..ReadOptions::default() };
-    let mut call = bucket.begin(machine);
-    let answer = bucket.send(&mut call, async |kv, _| kv.get(bucket.id(key), options).await).await?;
-    Ok((record(bucket, key, call, consistency.reach, Source::Get, &answer.siblings), answer))
+    let source = route.batcher.map_or(Source::Get, |_| Source::Batch);
+    let mut call = bucket.begin(route.machine);
+    let answer = bucket.send(&mut call, async |kv, _| route.client(&*kv).get(bucket.id(key), options).await).await?;
+    Ok((record(bucket, key, call, consistency.reach, source, &answer.siblings), answer))
 }
 
 /// Lists the whole bucket, and then its first group. Returns the values of the keys in each.

@@ -35,6 +35,16 @@ pub(super) enum Event {
     CallBlocked(LinkFaultKind),
     AllRestarted,
     Reshaped(Reshaping),
+    WideBatch,
+    AcknowledgedInBatch,
+    Committed,
+    IndexCreated,
+    IndexDropped,
+    /// A query had all its pages while the clients and the faults ran.
+    QueryAnswered,
+    QueryFailed,
+    QueriedAfterPurge,
+    QueriedWithNewMember,
 }
 
 #[derive(Default)]
@@ -55,6 +65,10 @@ impl Coverage {
         *self.0.borrow_mut().entry(event).or_default() += count;
     }
 
+    pub(super) fn total(&self, event: Event) -> u64 {
+        self.0.borrow().get(&event).copied().unwrap_or(0)
+    }
+
     /// Counts an item whose presence would have broken the rule.
     pub(super) fn count_absence(&self, rule: Rule, source: Source) {
         self.count(Event::Removed(source));
@@ -63,33 +77,51 @@ impl Coverage {
             Rule::SurvivedContext => Event::ReplacedByContext,
             Rule::SurvivedPurge => Event::Purged,
             Rule::SurvivedTtl => Event::Expired,
-            Rule::NeverWritten | Rule::AppliedTwice | Rule::Lost(_) => unreachable!("{rule:?} requires no absence"),
+            Rule::NeverWritten | Rule::AppliedTwice | Rule::Lost(_) | Rule::StrayRow => {
+                unreachable!("{rule:?} requires no absence")
+            }
         });
+    }
+
+    /// Like [`Self::missing`], for the plans that concentrate on queries.
+    pub(super) fn missing_for_queries(&self, seeds: u64) -> Vec<Event> {
+        let mut expected = Vec::new();
+        if seeds >= 4 {
+            expected.extend([Event::Kept(Source::Query), Event::Removed(Source::Query), Event::Committed]);
+            expected.extend([Event::IndexCreated, Event::IndexDropped, Event::TombstoneCollected]);
+        }
+        if seeds >= 30 {
+            expected.extend([Event::Kept(Source::GroupQuery), Event::Removed(Source::GroupQuery), Event::Expired]);
+            expected.extend([Event::QueriedAfterPurge, Event::QueriedWithNewMember, Event::AllRestarted]);
+        }
+        expected.retain(|event| self.total(*event) == 0);
+        expected
     }
 
     /// Returns the events that this many seeds should have had, but did not.
     pub(super) fn missing(&self, seeds: u64) -> Vec<Event> {
         let mut expected = Vec::new();
         if seeds >= 4 {
-            let sources = [Source::Get, Source::Listing, Source::Range, Source::Feed];
+            let sources = [Source::Get, Source::Listing, Source::Range, Source::Feed, Source::Batch, Source::Query];
             expected.extend(sources.map(Event::Kept));
             expected.extend(sources.map(Event::Removed));
             expected.extend([Timing::BeforeCreation, Timing::CreatedElsewhere, Timing::Created].map(Event::WriteBegan));
             expected.extend([Event::ReplacedBlindly, Event::ReplacedByContext, Event::UnknownOutcome]);
             expected.extend([Event::Created, Event::CreationRefused, Event::SettingsChanged, Event::MirrorCompared]);
+            expected.extend([Event::WideBatch, Event::AcknowledgedInBatch, Event::QueryAnswered]);
         }
         if seeds >= 50 {
             expected.extend(Kind::ALL.map(Event::Acknowledged));
             expected.extend([Event::Purged, Event::Expired, Event::RefusedByLimit, Event::LayoutChanged]);
             expected.extend([Event::HintOnFallback, Event::TombstoneCollected, Event::DiskWiped]);
             expected.extend(LinkFaultKind::ALL.map(Event::CallBlocked));
-            expected.push(Event::AllRestarted);
+            expected.extend([Event::AllRestarted, Event::Committed]);
         }
         if seeds >= 300 {
             expected.push(Event::Stranded);
             expected.extend(Reshaping::ALL.map(Event::Reshaped));
         }
-        expected.retain(|event| self.0.borrow().get(event).is_none_or(|count| *count == 0));
+        expected.retain(|event| self.total(*event) == 0);
         expected
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use quorate::env::{Entropy, Tasks};
 use quorate::node::Config;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -73,6 +74,14 @@ async fn block_links(run: &Run<'_>) {
     }
 }
 
+async fn lose_writes(run: &Run<'_>) {
+    for _ in (0..LENGTH.as_secs()).filter(|_| run.plan.has_lagging_replicas) {
+        run.world.lose_writes_to(run.any_machine());
+        run.cluster.time().sleep(SECOND).await;
+        run.world.lose(|_, _, _| false);
+    }
+}
+
 /// Crashes all running nodes at once, and restarts them one by one.
 async fn restart_all(run: &Run<'_>) {
     let cluster = &run.cluster;
@@ -111,8 +120,8 @@ pub(super) async fn inject(run: &Run<'_>) -> Assumptions {
     let rollbacks = RollbackLog::new(cluster, &tasks);
     let length = if plan.has_churn { LENGTH } else { Duration::ZERO };
     let changes = churn(cluster, (run.seed, ChurnFocus::Layouts), length, &[], &rollbacks);
-    let (_, churned, ..) =
-        tokio::join!(Box::pin(scheduled), Box::pin(changes), Box::pin(add_node(run)), block_links(run));
+    let losses = join(block_links(run), lose_writes(run));
+    let (_, churned, ..) = tokio::join!(Box::pin(scheduled), Box::pin(changes), Box::pin(add_node(run)), losses);
     tasks.cancel();
     run.coverage.add(Event::LayoutChanged, churned.layouts);
 

@@ -68,6 +68,12 @@ pub(super) struct Write {
     pub(super) is_cached: bool,
 }
 
+impl Write {
+    pub(super) fn quorum_put(call: Call) -> Self {
+        Self { call, reach: Reach::Majority, is_delete: false, context: None, ttl: None, is_cached: false }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Source {
     Get,
@@ -75,6 +81,11 @@ pub(super) enum Source {
     /// A range within one group.
     Range,
     Feed,
+    /// A GET in a batch.
+    Batch,
+    Query,
+    /// A query of an index with the scope of a group.
+    GroupQuery,
 }
 
 /// One key's state in a successful response.
@@ -85,6 +96,8 @@ pub(super) struct Read {
     pub(super) source: Source,
     /// In order. An item that was applied twice appears twice.
     pub(super) items: Vec<usize>,
+    /// The term at which a query had no row for the key. That says nothing about items without this term.
+    pub(super) only_term: Option<usize>,
 }
 
 #[derive(Default, Debug)]
@@ -106,6 +119,8 @@ pub(super) struct Purge {
 pub(super) struct History {
     pub(super) keys: BTreeMap<&'static str, KeyHistory>,
     pub(super) purges: Vec<Purge>,
+    /// The rows of queries that were repeated, were out of order or did not match.
+    pub(super) stray_rows: Vec<String>,
 }
 
 impl History {

@@ -1,13 +1,27 @@
 //! The values that carry numbered items. An item is a whole value, a member, a field, or a counter's digit in base 4.
 
+use std::ops::Range;
+
 use quorate::kv::Update;
 use quorate::{ObjectId, SiblingView, WriteRequest};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::plan::Kind;
 
 /// Items per key. Their digits fit in 64 bits.
 pub(super) const MAX_ITEMS: usize = 30;
+
+pub(super) const TERMS: Range<usize> = 0..4;
+
+/// All items share one term, whose row must therefore outlast any overwrite. Most overwrites move the other row.
+pub(super) fn terms_of(item: usize) -> [usize; 2] {
+    [1, [0, 2, 3][item % 3]]
+}
+
+/// Returns the whole value that carries an item in a bucket with indexes.
+pub(super) fn document(item: usize) -> String {
+    json!({"item": item.to_string(), "terms": terms_of(item)}).to_string()
+}
 
 pub(super) fn adding(kind: Kind, id: ObjectId, item: usize) -> WriteRequest {
     assert!(item < MAX_ITEMS);
@@ -42,6 +56,7 @@ fn decode(value: &Value) -> Vec<usize> {
         }
         Value::String(item) => vec![item.parse().unwrap()],
         Value::Array(members) => members.iter().flat_map(decode).collect(),
+        Value::Object(fields) if fields.contains_key("item") => decode(&fields["item"]),
         Value::Object(fields) => fields
             .iter()
             .flat_map(|(name, value)| name.parse().map_or_else(|_| decode(value), |item| vec![item]))

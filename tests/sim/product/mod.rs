@@ -1,8 +1,8 @@
 //! The whole product in one simulation, to find the faults that lie between features.
 //!
-//! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`] and a [`feed`]
-//! consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must come to [`rest`],
-//! and each bucket's [`history`] must pass the [`check`].
+//! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`], [`queries`]
+//! and a [`feed`] consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must
+//! come to [`rest`], and each bucket's [`history`] must pass the [`check`].
 
 mod check;
 mod clients;
@@ -11,8 +11,11 @@ mod faults;
 mod feed;
 mod history;
 mod items;
+mod multi_key;
 mod operator;
 mod plan;
+mod queries;
+mod query_rules;
 mod reshaping;
 mod rest;
 mod run;
@@ -20,37 +23,55 @@ mod run;
 use quorate::env::unstable::{IGNORE_FENCE, KEEP_UNSEEN_VERSIONS};
 
 use self::check::Rule;
-use self::coverage::Coverage;
+use self::coverage::{Coverage, Event};
 use self::history::Timing;
 use self::plan::Plan;
 use self::run::{Failure, simulate};
 use crate::random_faults::log_if_requested;
 use crate::sweep::{quick_or_full, search_seeds};
 
-#[test]
-fn no_seed_disagrees_with_what_was_acknowledged() {
+/// Asserts that no seed fails. Returns the number of seeds, and what they have exercised.
+fn sweep(plan_of: fn(u64) -> Plan, default_count: u64) -> (u64, Coverage) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("QUORATE_SEED").unwrap_or(1);
-    let count = number("QUORATE_SEEDS").unwrap_or(quick_or_full(4, 500));
+    let count = number("QUORATE_SEEDS").unwrap_or(default_count);
     let coverage = Coverage::default();
     let mut failed = Vec::new();
     for seed in first..first + count {
         let _logs = log_if_requested();
-        if let Err(failure) = simulate(seed, None, &coverage) {
-            eprintln!("{}", Plan::of(seed));
+        let plan = plan_of(seed);
+        if let Err(failure) = simulate(seed, &plan, None, &coverage) {
+            eprintln!("{plan}");
             eprintln!("{failure}\nreplay: QUORATE_SEED={seed} QUORATE_SEEDS=1 scripts/test sim product::no_seed\n");
             failed.push(seed);
         }
     }
     eprintln!("{coverage}");
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    (count, coverage)
+}
+
+#[test]
+fn no_seed_disagrees_with_what_was_acknowledged() {
+    let (count, coverage) = sweep(Plan::of, quick_or_full(4, 500));
     assert_eq!(coverage.missing(count), [], "the runs never exercised these");
+}
+
+#[test]
+fn no_seed_has_a_wrong_query_among_lagging_replicas() {
+    let (count, coverage) = sweep(Plan::for_queries, quick_or_full(4, 200));
+    assert_eq!(coverage.missing_for_queries(count), [], "the runs never exercised these");
+    let answers_enough = 2 * coverage.total(Event::QueryAnswered) > coverage.total(Event::QueryFailed);
+    assert!(count < 4 || answers_enough, "two thirds of the queries during the faults failed");
 }
 
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.
 fn search(first: u64, bug: &'static str, wanted: Rule) {
     for seed in search_seeds(first, 200) {
-        let Err(Failure::Violations(found)) = simulate(seed, Some(bug), &Coverage::default()) else { continue };
+        let Err(Failure::Violations(found)) = simulate(seed, &Plan::basic(seed), Some(bug), &Coverage::default())
+        else {
+            continue;
+        };
         if let Some(violation) = found.iter().find(|violation| violation.rule == wanted) {
             eprintln!("{bug} is detected with seed {seed}: {violation}");
             return;
@@ -66,10 +87,10 @@ fn without_fences_a_write_that_races_with_a_creation_is_lost() {
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(30, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(35, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(17, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(20, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
 }

@@ -68,10 +68,13 @@ pub(super) enum Feature {
     Limits,
     ReplicaCounts,
     Purges,
+    Indexes,
+    Batches,
+    Transactions,
 }
 
 impl Feature {
-    const ALL: [Self; 10] = [
+    const BASIC: [Self; 10] = [
         Self::Ttl,
         Self::BucketTtl,
         Self::Groups,
@@ -88,6 +91,8 @@ impl Feature {
         match self {
             Self::Sloppy | Self::WeakWrites | Self::LocalLevels => !matches!(kind, Kind::Linearizable | Kind::Cache),
             Self::Groups | Self::Feed => kind != Kind::Cache,
+            Self::Indexes => kind != Kind::Cache && !kind.is_mergeable(),
+            Self::Transactions => kind == Kind::Linearizable,
             _ => true,
         }
     }
@@ -112,6 +117,11 @@ pub(super) struct BucketPlan {
 }
 
 impl BucketPlan {
+    pub(super) fn plain(kind: Kind) -> Self {
+        let name = Bucket::new("plain").unwrap();
+        Self { name, kind, features: Vec::new(), created_after: Duration::ZERO, start: Start::OnceVisible }
+    }
+
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }
@@ -159,10 +169,47 @@ pub(super) struct Plan {
     /// The time at which all nodes crash and restart.
     pub(super) full_restart: Option<Duration>,
     pub(super) reshaping: Option<Reshaping>,
+    /// Whether the nodes take turns to miss writes.
+    pub(super) has_lagging_replicas: bool,
 }
 
 impl Plan {
     pub(super) fn of(seed: u64) -> Self {
+        let entropy = Entropy::seeded(seed ^ 0x0069_6e64_6578_6573);
+        let mut plan = Self::basic(seed);
+        for (feature, share) in [(Feature::Indexes, 0.7), (Feature::Batches, 0.3), (Feature::Transactions, 0.7)] {
+            let chosen = plan.buckets.iter_mut().filter(|bucket| feature.suits(bucket.kind) && entropy.chance(share));
+            chosen.for_each(|bucket| bucket.features.push(feature));
+        }
+        plan
+    }
+
+    /// Returns a plan whose buckets all have indexes, and whose replicas often differ.
+    pub(super) fn for_queries(seed: u64) -> Self {
+        let kinds = [Kind::Overwrite, Kind::Linearizable, Kind::Lww, Kind::Siblings];
+        let mut plan = Self { has_lagging_replicas: true, ..Self::basic(seed) };
+        plan.buckets.truncate(kinds.len());
+        for (bucket, kind) in plan.buckets.iter_mut().zip(kinds) {
+            bucket.kind = kind;
+            bucket.start = Start::OnceVisible;
+            bucket.created_after /= 4;
+            bucket.features.extend([Feature::Indexes, Feature::Transactions]);
+            bucket
+                .features
+                .retain(|feature| feature.suits(kind) && !matches!(feature, Feature::Limits | Feature::Feed));
+        }
+        plan
+    }
+
+    /// Keeps only the faults of lagging replicas and delayed builds, so that a run is short and most requests succeed.
+    pub(super) fn without_outages(mut self) -> Self {
+        self.schedule.events.clear();
+        self.link_outages.clear();
+        Self { distance: Duration::ZERO, has_churn: false, full_restart: None, reshaping: None, ..self }
+    }
+
+    /// Returns the plan without indexes, batches and transactions.
+    pub(super) fn basic(seed: u64) -> Self {
         let entropy = &Entropy::seeded(seed ^ 0x0070_726f_6475_6374);
         let has_regions = entropy.chance(0.25);
         let has_churn = entropy.chance(0.3);
@@ -173,7 +220,7 @@ impl Plan {
         };
         let mut kinds: Vec<_> = Kind::ALL.into_iter().filter(|_| entropy.chance(0.5)).collect();
         kinds.push(pick(entropy, &Kind::ALL));
-        let features: Vec<_> = Feature::ALL.into_iter().filter(|_| entropy.chance(0.6)).collect();
+        let features: Vec<_> = Feature::BASIC.into_iter().filter(|_| entropy.chance(0.6)).collect();
         let bucket = |number| {
             let kind = pick(entropy, &kinds);
             BucketPlan {
@@ -199,6 +246,7 @@ impl Plan {
             link_outages: if entropy.chance(0.4) { link_outages(entropy, nodes) } else { Vec::new() },
             full_restart: entropy.chance(0.2).then(|| up_to(entropy, LENGTH - 2 * SECOND)),
             reshaping: None,
+            has_lagging_replicas: false,
         };
         // The faults that lose a copy are safe only while the other owners stay.
         let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);

@@ -8,10 +8,11 @@ use quorate::sim::layouts::settled;
 use quorate::{Bucket, Error, Level, WriteOptions};
 use serde_json::json;
 
-use super::clients::{self, Consistency, KEYS};
+use super::clients::{self, Consistency, KEYS, Route};
 use super::coverage::Event;
-use super::items::{adding, items_in, lasting_items_in};
+use super::items::{TERMS, adding, items_in, lasting_items_in, terms_of};
 use super::plan::{Feature, Kind};
+use super::queries::{self, BUCKET_INDEX, Query};
 use super::run::{BucketRun, Run};
 use super::{faults, feed, operator};
 use crate::sloppy::SECOND;
@@ -107,13 +108,13 @@ async fn export_stranded_keys(bucket: &BucketRun<'_>, machine: usize) -> Result<
     }
 }
 
-/// Compares GETs with the listings and the mirror. Every attempt's reads are also checked against the history.
+/// Compares GETs with the listings, a query and the mirror. The history gets the reads of every attempt.
 async fn compare_reads(bucket: &BucketRun<'_>, machine: usize) -> Result<(), String> {
     let BucketRun { run, plan, .. } = bucket;
     let failed = |error: Error| format!("{plan:?}: {error}");
     let mut values = Vec::new();
     for key in KEYS {
-        let (_, answer) = clients::get(bucket, machine, key, Consistency::AT_REST).await.map_err(failed)?;
+        let (_, answer) = clients::get(bucket, Route::to(machine), key, Consistency::AT_REST).await.map_err(failed)?;
         values.push(lasting_items_in(&answer.siblings));
     }
     let compare = |name: &str, other: Vec<Vec<usize>>| match values.starts_with(&other) {
@@ -125,6 +126,18 @@ async fn compare_reads(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Str
     }
     for listed in clients::list_all_and_group(bucket, machine).await.map_err(failed)? {
         compare("a listing", listed.iter().map(|siblings| lasting_items_in(siblings)).collect())?;
+    }
+    if plan.has(Feature::Indexes) {
+        queries::create(bucket, machine, BUCKET_INDEX).await.map_err(failed)?;
+        let rows = Query::ALL.send(bucket, machine, Consistency::AT_REST).await.map_err(failed)?;
+        for (term, rows) in TERMS.zip(rows.chunks(KEYS.len())) {
+            for (siblings, items) in rows.iter().zip(&values) {
+                let needs_row = items.iter().any(|item| terms_of(*item).contains(&term));
+                if (needs_row || !siblings.is_empty()) && lasting_items_in(siblings) != *items {
+                    return Err(format!("{plan:?}: a GET has {items:?}, but the row at {term} has {siblings:?}"));
+                }
+            }
+        }
     }
     if run.cluster.node(machine).unwrap().has_change_feed(&plan.name) {
         let mut pages = 0..100;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quorate::env::Entropy;
 use quorate::kv::admin::{BucketAdmin as _, BucketView};
 use quorate::sim::cluster::Cluster;
@@ -16,7 +16,7 @@ use super::coverage::{Coverage, Event};
 use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
-use super::{clients, faults, feed, operator, reshaping, rest};
+use super::{clients, faults, feed, operator, queries, reshaping, rest};
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
@@ -139,20 +139,20 @@ impl<'a> BucketRun<'a> {
 
     async fn exercise(&self) {
         self.run.cluster.time().sleep(self.plan.created_after).await;
-        tokio::join!(Box::pin(operator::manage(self)), Box::pin(clients::run(self)), Box::pin(feed::follow(self)));
+        let readers = join(Box::pin(feed::follow(self)), Box::pin(queries::run(self)));
+        tokio::join!(Box::pin(operator::manage(self)), Box::pin(clients::run(self)), readers);
     }
 }
 
-pub(super) fn simulate(seed: u64, bug: Option<&'static str>, coverage: &Coverage) -> Result<(), Failure> {
+pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, coverage: &Coverage) -> Result<(), Failure> {
     let entropy = &Entropy::seeded(!seed);
-    let plan = &Plan::of(seed);
     sim(seed, |time| async move {
         let world = &Box::pin(faults::start(time, seed, plan, bug)).await;
         time.sleep(SECOND).await;
         let run = Run { seed, plan, world, cluster: world.cluster.clone(), entropy, coverage };
         Box::pin(reshaping::prepare(&run)).await.map_err(Failure::NoRest)?;
         let buckets: Vec<_> = plan.buckets.iter().map(|bucket| BucketRun::new(&run, bucket)).collect();
-        let workload = join_all(buckets.iter().map(BucketRun::exercise));
+        let workload = join(join_all(buckets.iter().map(BucketRun::exercise)), queries::delay_builds(&run));
         let (assumed, reshaped, _) =
             tokio::join!(Box::pin(faults::inject(&run)), Box::pin(reshaping::perform(&run)), workload);
         let at_rest = match reshaped {
