@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::pacer::Priority;
 use super::worker::{RunSignal, Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
-use crate::dynamo::replica::Replica;
+use crate::dynamo::replica::{LocalIndexes, Replica};
 use crate::platform::env::Env;
 use crate::platform::storage::{COMPACTION_INPUT, CompactionPlan, StorageError, Urgency, Usage};
 
@@ -72,6 +72,8 @@ async fn enable_zstd(replica: Replica, manager: LayoutManager) {
 enum Scope {
     WholeStore,
     Ranges(CompactionPlan),
+    /// The deleted entries that queries of secondary indexes have had to skip.
+    SkippedEntries(CompactionPlan),
 }
 
 struct Compactor {
@@ -99,7 +101,7 @@ impl Compactor {
         loop {
             let is_requested = self.worker.wait_for_next_run(&mut signal, interval).await;
             interval = POLL_INTERVAL;
-            let scope = if is_requested { Some(Scope::WholeStore) } else { self.poll().await.map(Scope::Ranges) };
+            let scope = if is_requested { Some(Scope::WholeStore) } else { self.due_scope().await };
             let Some(scope) = scope else { continue };
             let _run = self.worker.begin();
             let failed = self.compact(scope).await.err();
@@ -128,6 +130,14 @@ impl Compactor {
     fn is_disk_filling(&self) -> bool {
         let (free, reserve) = self.space();
         free / 2 < reserve
+    }
+
+    async fn due_scope(&mut self) -> Option<Scope> {
+        match self.poll().await {
+            Some(plan) => Some(Scope::Ranges(plan)),
+            None if LocalIndexes(&self.replica).all().is_empty() => None,
+            None => self.replica.maintain(|store| Ok(store.plan_for_scans())).await.ok()?.map(Scope::SkippedEntries),
+        }
     }
 
     /// Returns the compaction that is due, if any. Planning lists every table file, so it waits for a change.
@@ -168,6 +178,7 @@ impl Compactor {
                 self.check_space(before).await?;
                 self.replica.maintain(|store| store.begin_compaction()).await?
             }
+            Scope::SkippedEntries(plan) => self.check_space(plan.usage).await.map(|()| plan.steps)?,
             Scope::Ranges(plan) => {
                 self.check_space(plan.usage).await?;
                 self.replica.maintain(|store| store.flush_buffers()).await?;

@@ -4,7 +4,7 @@
 //! its state loads before the first write after a restart. `upkeep` builds, scrubs and removes entries, and `query` reads
 //! them.
 //!
-//! Both kinds of row are in [`Keyspace::Meta`]: [`STATES`] | index ID has an [`IndexState`] as JSON, and [`ENTRIES`] |
+//! Both kinds of row are in [`Keyspace::Meta`]: [`STATES`] | index ID has an [`IndexState`] as JSON, and [`INDEX_ENTRIES`] |
 //! index ID | entry is empty.
 
 mod query;
@@ -23,7 +23,7 @@ use super::place::{bucket_name_of, generation_and_key_of};
 use super::scan::end_of;
 use super::shard::Shard;
 use super::{Place, Replica, ReplicaError};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, INDEX_ENTRIES, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, Skipped};
 use crate::protocol::ring::grouping::Delimiter;
@@ -32,8 +32,6 @@ use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 
 const STATES: &[u8] = b"index/";
-/// Like the change logs, entries sort after the node state, so a node starts and salvages without reading them.
-const ENTRIES: &[u8] = b"~index/";
 
 /// A position among a bucket's records.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -129,11 +127,11 @@ impl LocalIndex {
     }
 
     fn row_of(&self, entry: &[u8]) -> Bytes {
-        [ENTRIES, &self.id.0.to_be_bytes(), entry].concat().into()
+        [INDEX_ENTRIES, &self.id.0.to_be_bytes(), entry].concat().into()
     }
 
     fn entry_in(row: &Bytes) -> Bytes {
-        row.slice(ENTRIES.len() + size_of::<IndexId>()..)
+        row.slice(INDEX_ENTRIES.len() + size_of::<IndexId>()..)
     }
 
     fn place_of(&self, grid: Grid, key: Key) -> Place {
@@ -154,15 +152,14 @@ impl LocalIndex {
 
     /// Adds to `batch` the difference between the entries of two states of a key.
     fn write_difference(&self, shard: &Shard, stored: &[u8], old: &Object, new: &Object, batch: &mut Batch) {
-        let (old, _) = self.entries(stored, old);
+        let (old, counted) = self.entries(stored, old);
         let (new, skipped) = self.entries(stored, new);
         old.difference(&new).for_each(|entry| batch.delete(Keyspace::Meta, self.row_of(entry)));
         new.difference(&old).for_each(|entry| batch.put(Keyspace::Meta, self.row_of(entry), Bytes::new()));
-        if skipped != Skipped::default() {
-            self.skipped_values.fetch_add(skipped.values, Ordering::Relaxed);
-            shard.metrics.indexes.skipped_values.inc_by(skipped.values);
-            shard.metrics.indexes.skipped_elements.inc_by(skipped.elements);
-        }
+        let values = skipped.values.saturating_sub(counted.values);
+        self.skipped_values.fetch_add(values, Ordering::Relaxed);
+        shard.metrics.indexes.skipped_values.inc_by(values);
+        shard.metrics.indexes.skipped_elements.inc_by(skipped.elements.saturating_sub(counted.elements));
     }
 }
 

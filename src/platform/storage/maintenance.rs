@@ -57,6 +57,12 @@ pub trait Maintenance {
         Ok(Some(CompactionPlan { steps: self.begin_compaction()?, usage }))
     }
 
+    /// Plans a compaction of the deleted keys that have slowed scans down since the last call. It needs no flush first.
+    #[doc(hidden)]
+    fn plan_for_scans(&self) -> Option<CompactionPlan> {
+        None
+    }
+
     /// Returns whether bulk writes should wait for compaction, because the store would soon stop all writes. Does not block.
     #[doc(hidden)]
     fn is_compaction_behind(&self) -> bool {

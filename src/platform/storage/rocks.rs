@@ -116,6 +116,8 @@ pub struct RocksStorage {
     damage: Option<DamageMarker>,
     /// Indexed by keyspace.
     garbage: [Mutex<Garbage>; Keyspace::ALL.len()],
+    /// The long runs of deleted entries that scans of secondary indexes have met.
+    deleted_runs: Mutex<Vec<super::CompactionStep>>,
     /// Whether a range was deleted since the last [`Maintenance::flush_buffers`].
     has_buffered_range_deletes: AtomicBool,
     uses_zstd: AtomicBool,

@@ -6,6 +6,8 @@ use quorate::Bytes;
 use quorate::indexes::{IndexKv, IndexQuery, IndexSpec};
 use quorate::kv::{Error, ErrorCode, Kv, ListOptions, ListRange};
 
+use quorate::storage::Maintenance as _;
+
 use super::*;
 
 fn document(field: u64, padding: usize) -> Payload {
@@ -143,4 +145,37 @@ async fn joiner_indexes_pages_that_it_could_have_ingested() {
     until("the joiner has all entries", async || joiner.entries() == source.entries()).await;
     source.stop().await;
     joiner.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn query_has_a_long_run_of_deleted_entries_compacted() {
+    let _cpu = cpu::shared().await;
+    let running = Machine::new("n1", Vec::new()).start_with(|store| store.enable_ingestion(|_, _| true)).await;
+    running.wait_for_workers().await;
+    running.steer("compaction", WorkerCommand::Pause);
+    running.create_index().await;
+    running.fill("large", 0..KEYS, document(1, 0)).await;
+    running.expect_rows(1, KEYS as usize).await;
+    let overwrite = |key| merge(&running.node, "large", key, 1, document(2, 0));
+    futures_util::stream::iter(2..KEYS - 2).for_each_concurrent(256, overwrite).await;
+    let query = async |range: ListRange| {
+        let range = range.with_index(IndexQuery::new("i").equal_to(1));
+        let page = running.node.list_range(bucket("large"), range, ListOptions::default()).await.unwrap();
+        assert_eq!((page.keys.len(), page.cursor), (4, None));
+    };
+    for range in [ListRange::default(), ListRange::default().reversed()] {
+        query(range).await;
+        assert!(running.store.plan_for_scans().is_some());
+    }
+
+    query(ListRange::default()).await;
+    running.steer("compaction", WorkerCommand::Resume);
+    until("the run is compacted", async || running.node.steer("compaction", WorkerCommand::Resume).unwrap().runs > 0)
+        .await;
+    let is_gone = async || {
+        query(ListRange::default()).await;
+        running.store.plan_for_scans().is_none()
+    };
+    until("queries skip no long run", is_gone).await;
+    running.finish().await;
 }

@@ -184,6 +184,10 @@ impl Maintenance for Store {
         self.rocks.compact_step(step)
     }
 
+    fn plan_for_scans(&self) -> Option<quorate::storage::CompactionPlan> {
+        self.rocks.plan_for_scans()
+    }
+
     fn can_ingest(&self) -> bool {
         true
     }

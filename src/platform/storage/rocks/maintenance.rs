@@ -52,6 +52,12 @@ impl Maintenance for RocksStorage {
         self.plan(urgency)
     }
 
+    fn plan_for_scans(&self) -> Option<CompactionPlan> {
+        let steps = std::mem::take(&mut *self.deleted_runs.lock());
+        let total = self.property(steps.first()?.keyspace, properties::LIVE_SST_FILES_SIZE);
+        Some(CompactionPlan { steps, usage: Usage { total, garbage: 0 } })
+    }
+
     fn is_compaction_behind(&self) -> bool {
         let level0_files = properties::num_files_at_level(0);
         let is_behind = |keyspace| self.property(keyspace, &level0_files) >= u64::from(MAX_LEVEL0_FILES) * 2 / 3;

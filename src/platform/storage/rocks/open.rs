@@ -99,6 +99,7 @@ impl RocksStorage {
                 .staging_in(data_dir),
             synced: None,
             damage: None,
+            deleted_runs: Mutex::default(),
             garbage: Keyspace::ALL.map(|keyspace| Mutex::new(Garbage::load(&data_dir.join(DIRECTORY), keyspace))),
             has_buffered_range_deletes: Default::default(),
             uses_zstd: Default::default(),
