@@ -14,6 +14,8 @@ use crate::protocol::types::ObjectId;
 const MAX_ROUNDS: usize = 4;
 /// Number of keys that were read separately, after which a page ends.
 const MAX_READS: usize = 256;
+/// Bytes of values after which matching lets other tasks run.
+const BYTES_PER_TURN: usize = 128 << 10;
 
 /// A page in progress. The builder's plan must ask for values.
 pub(super) struct QueryPage<'a> {
@@ -69,6 +71,7 @@ impl<'a> QueryPage<'a> {
         let disputed = disputed.take(MAX_READS).collect::<Result<Vec<_>, _>>()?;
         let mut reads = stream::iter(disputed).map(|id| builder.read(id)).buffered(CONCURRENT_READS);
         let mut candidates = candidates.into_iter();
+        let mut parsed = 0;
         while let Some((position, found)) = candidates.next() {
             let key = match &found {
                 Some(found) => Some(builder.describe(id_at(&position)?, found)),
@@ -81,7 +84,14 @@ impl<'a> QueryPage<'a> {
                 self.bytes += bytes;
                 self.rows.push(row);
             }
-            if self.is_full() || found.is_none() && builder.time_left() < plan.timeout / 4 {
+            parsed += bytes;
+            let has_parsed_enough = parsed >= BYTES_PER_TURN;
+            if has_parsed_enough {
+                parsed = 0;
+                tokio::task::yield_now().await;
+            }
+            let may_be_late = has_parsed_enough || found.is_none();
+            if self.is_full() || may_be_late && builder.time_left() < plan.timeout / 4 {
                 return Ok(candidates.next().map(|_| position));
             }
         }

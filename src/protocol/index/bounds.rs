@@ -4,7 +4,6 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::entry::EntryCodec;
-use super::extract::Terms;
 use super::spec::{IndexError, IndexSpec, excerpt};
 use super::term::Term;
 use crate::protocol::types::{IndexQuery, Key, ListRange};
@@ -88,14 +87,11 @@ impl QueryBounds {
     /// Returns the terms of a value's row at `position`, if it has one there that meets the query.
     pub(crate) fn match_at(&self, position: &Bytes, value: &[u8], content_type: Option<&str>) -> Option<Vec<Value>> {
         let entry = self.entries.key_at(position.clone());
-        let key = self.codec.key_of(&entry).filter(|_| self.entries.contains(&entry))?;
-        let Terms { first, others, .. } = Terms::of(&self.codec.paths, value, content_type)?;
-        let first = first.iter().find(|first| self.codec.entry(key.as_bytes(), first, &others) == entry)?;
-        let terms = || std::iter::once(first).chain(&others);
+        let terms = self.codec.terms_at(&entry, value, content_type).filter(|_| self.entries.contains(&entry))?;
         // The range of entries has every string that starts like a long bound.
         let is_within = |term: &Term<'_>| {
             self.from.as_ref().is_none_or(|from| term >= from) && self.below.as_ref().is_none_or(|below| term < below)
         };
-        terms().nth(self.bounded_field).is_none_or(is_within).then(|| terms().map(Term::to_json).collect())
+        terms.get(self.bounded_field).is_none_or(is_within).then(|| terms.iter().map(Term::to_json).collect())
     }
 }

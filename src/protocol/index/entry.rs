@@ -65,10 +65,44 @@ impl EntryCodec {
         }
     }
 
+    /// Returns whether an entry of an object's key belongs to one of its values.
+    pub(crate) fn has_entry(&self, object: &Object, entry: &[u8]) -> bool {
+        let mut payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
+        payloads.any(|payload| {
+            payload
+                .value
+                .as_ref()
+                .is_some_and(|value| self.terms_at(entry, value, payload.content_type.as_deref()).is_some())
+        })
+    }
+
+    /// Returns the terms with which a value has this entry of its key, if it does.
+    pub(super) fn terms_at<'a>(
+        &self,
+        entry: &[u8],
+        value: &'a [u8],
+        content_type: Option<&str>,
+    ) -> Option<Vec<Term<'a>>> {
+        let wanted = self.after_group(entry)?;
+        let Terms { first, mut others, .. } = Terms::of(&self.paths, value, content_type)?;
+        let mut encoded = Vec::with_capacity(wanted.len());
+        let first = first.into_iter().find(|term| {
+            encoded.clear();
+            term.encode(&mut encoded);
+            wanted.starts_with(&encoded)
+        })?;
+        others.iter().for_each(|term| term.encode(&mut encoded));
+        others.insert(0, first);
+        wanted.starts_with(&encoded).then_some(others)
+    }
+
+    fn after_group<'a>(&self, entry: &'a [u8]) -> Option<&'a [u8]> {
+        entry.get(self.delimiter.map_or(0, |_| GROUP_BYTES)..)
+    }
+
     /// Returns the key of an entry, unless it is malformed.
     pub(crate) fn key_of(&self, entry: &Bytes) -> Option<Key> {
-        let terms = entry.get(self.delimiter.map_or(0, |_| GROUP_BYTES)..)?;
-        let key = self.paths.iter().try_fold(terms, |rest, _| skip_term(rest))?;
+        let key = self.paths.iter().try_fold(self.after_group(entry)?, |rest, _| skip_term(rest))?;
         Key::new(entry.slice_ref(key)).ok()
     }
 }

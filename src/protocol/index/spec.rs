@@ -118,7 +118,9 @@ pub(crate) enum IndexError {
     NoGroups,
     #[error("a bucket can have {MAX_PER_BUCKET} indexes, and a cluster {MAX_PER_CLUSTER}; drop one first")]
     TooMany,
-    #[error("{parameter} must be a JSON string in double quotes, a number, true, false or null, got {operand}")]
+    #[error(
+        "{parameter} must be a JSON string in double quotes, a number within a double's range, true, false or null, got {operand}"
+    )]
     Operand { parameter: &'static str, operand: String },
     #[error("the query has conditions on {conditions} fields, but the index has only {spec}")]
     TooManyConditions { conditions: usize, spec: IndexSpec },

@@ -98,7 +98,7 @@ impl LocalIndex {
             let Ok(record) = read_record(storage, &place) else { continue };
             bytes += record.as_ref().map_or(0, Bytes::len);
             let Ok(object) = record.map(decode_object).transpose() else { continue };
-            if !self.entries(&place.stored, &object.unwrap_or_default()).0.contains(&entry[..]) {
+            if !self.codec.has_entry(&object.unwrap_or_default(), &entry) {
                 suspects.push(Suspect { place, surplus: Some(entry) });
             }
             if bytes >= STEP.bytes {
@@ -122,7 +122,7 @@ impl LocalIndex {
                 record.map(decode_object).transpose().map_err(|error| shard.quarantine(place, &error.to_string()))?;
             let object = object.unwrap_or_default();
             match surplus {
-                Some(entry) if self.entries(&place.stored, &object).0.contains(&entry[..]) => continue,
+                Some(entry) if self.codec.has_entry(&object, entry) => continue,
                 Some(entry) => changes.batch.delete(Keyspace::Meta, self.row_of(entry)),
                 None if phase == IndexPhase::Built && !self.lacks_entry(storage, &place.stored, &object) => continue,
                 None if shard.health.disk_space().is_below_reserve() => return Err(ReplicaError::NoRoom),
