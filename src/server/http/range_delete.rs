@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::range_delete::RangeDelete;
-use crate::kv::{BucketDefaults, ListCursor, ListOptions, WriteOptions};
+use crate::kv::{BucketDefaults, Error, ErrorCode, ListCursor, ListOptions, WriteOptions};
 use crate::platform::security::tokens::Right;
 
 /// The result of deleting one page of keys.
@@ -23,6 +23,20 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let bucket = call.bucket()?;
     // The count and the cursor reveal keys.
     call.caller.require(Right::Read, &bucket)?;
+    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| call.parts.headers.contains_key(name)) {
+        return Err(Error::refused(
+            ErrorCode::BadParameter,
+            "a range delete has no conditions; omit If-Match and If-None-Match",
+        )
+        .into());
+    }
+    if let Some(admin) = api.node.bucket_admin().filter(|admin| admin.cache_view(&bucket).is_some()) {
+        let advice = admin
+            .backing_bucket(&bucket)
+            .map_or_else(|| "purge it".to_owned(), |backing| format!("delete the range in {backing}"));
+        let detail = format!("{bucket} is a cache bucket, which has no range deletes; {advice} instead");
+        return Err(Error::refused(ErrorCode::BadParameter, detail).into());
+    }
     let limits = api.limits_of(&bucket);
     let WriteOptions { w, sloppy, .. } = call.query.write_options(&call.parts.headers, &limits)?;
     let range = call.query.list_range()?;
