@@ -46,7 +46,7 @@ pub(crate) struct BucketChanges {
 
 impl BucketChanges {
     pub(crate) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
-        indexes::serve(&node.peers, &node.replica);
+        indexes::serve(&NodeContext::of(&node.layout_manager));
         let leases = SettingsLeases::start(NodeContext::of(&node.layout_manager));
         Self { node: Arc::clone(node), catalog: catalog.clone(), leases, checking: tokio::sync::Mutex::default() }
     }

@@ -1,6 +1,6 @@
 //! Creates and drops secondary indexes, and collects the members' progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use prost::Message;
 
 use super::changes::bucket_error;
 use super::releases::{check_members_support, wait_for_support};
-use crate::dynamo::cluster::EarlierTwin;
+use crate::dynamo::cluster::{EarlierTwin, NodeContext};
 use crate::dynamo::coordinator::IndexRead;
-use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{IndexPhase, LocalIndexes, Replica};
+use crate::dynamo::replica::{IndexPhase, LocalIndexes};
 use crate::kv::index::unknown_index_error;
 use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexSpec, IndexStatus};
 use crate::node::Node;
-use crate::node::state::NodeState;
+use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::messages::extension::Extension;
-use crate::protocol::ring::{Index, Layout, Member, Release};
-use crate::protocol::types::{Bucket, Mono};
+use crate::protocol::index::check_name;
+use crate::protocol::ring::{Index, Layout, Release};
+use crate::protocol::types::{Bucket, Mono, StoreId};
 
 const FEATURE: &str = "indexes";
 /// Time after which a silent member counts as unreachable.
@@ -41,6 +41,9 @@ impl Extension for ReportBuilds {
 struct Builds {
     #[prost(message, repeated, tag = "1")]
     builds: Vec<Build>,
+    /// The version of the member's newest layout.
+    #[prost(uint64, tag = "2")]
+    layout: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -56,34 +59,76 @@ struct Build {
     skipped_values: u64,
 }
 
-pub(crate) fn serve(peers: &Peers, replica: &Replica) {
-    peers.register(replica.clone(), |replica, _, request| async move { local_builds(&replica, &request) });
+pub(super) fn serve(context: &NodeContext) {
+    context.peers.register(context.clone(), |context, _, request| async move { local_builds(&context, &request) });
 }
 
-fn local_builds(replica: &Replica, request: &ReportBuilds) -> Builds {
-    let indexes = LocalIndexes(replica).all().into_iter().filter(|index| index.bucket.as_str() == request.bucket);
+fn local_builds(context: &NodeContext, request: &ReportBuilds) -> Builds {
+    let indexes =
+        LocalIndexes(&context.replica).all().into_iter().filter(|index| index.bucket.as_str() == request.bucket);
     let builds = indexes.map(|index| Build {
         index: index.id.0,
         partition: if let IndexPhase::Building(cursor) = index.phase() { cursor.partition } else { 0 },
         is_built: index.phase() == IndexPhase::Built,
         skipped_values: index.skipped_values.load(Ordering::Relaxed),
     });
-    Builds { builds: builds.collect() }
+    Builds { builds: builds.collect(), layout: context.layout_manager.newest().map_or(0, |layout| layout.version()) }
 }
 
-async fn builds_of(node: &NodeState, member: &Member, request: &ReportBuilds, timeout: Duration) -> Option<Builds> {
-    if member.store == node.replica.identity().store() {
-        return Some(local_builds(&node.replica, request));
+/// The reports of the members that have answered.
+type Reports = BTreeMap<StoreId, Builds>;
+
+/// Collects the members' reports, and tries to fetch any newer layout that they have.
+async fn survey(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<Reports, Error> {
+    let layout = node.newest_layout()?;
+    let me = node.replica.identity().store();
+    let request = &ReportBuilds { bucket: bucket.to_string() };
+    let timeout = (timeout / 4).min(REPORT_TIMEOUT);
+    let others = layout
+        .members()
+        .iter()
+        .map(|member| member.store)
+        .filter(|store| *store != me && node.peers.up().is_up(*store));
+    let calls = join_all(
+        others.map(|store| async move { Some((store, node.peers.send(store, request, timeout).await.ok()?)) }),
+    );
+    let mut reports: Reports = calls.await.into_iter().flatten().collect();
+    let newest = reports.iter().map(|(store, report)| (report.layout, *store)).max();
+    if let Some((version, store)) = newest.filter(|(version, _)| *version > layout.version()) {
+        let _best_effort = node.env.timeout(timeout, Box::pin(node.layout_manager.catch_up(store, version))).await;
     }
-    let call = node.peers.up().is_up(member.store).then(|| node.peers.send(member.store, request, timeout));
-    call?.await.ok()
+    reports.insert(me, local_builds(&NodeContext::of(&node.layout_manager), request));
+    Ok(reports)
 }
 
-/// Describes an index. `reports` has one item for each member of the layout.
-fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &[Option<Builds>]) -> IndexStatus {
+/// Fetches an index whose creation this node has missed. Reports it as unknown only if half of the voters agree.
+pub(crate) async fn find_missed_index(
+    node: &NodeState,
+    bucket: &Bucket,
+    name: &str,
+    timeout: Duration,
+) -> Result<(), Error> {
+    check_name(name)?;
+    let reports = survey(node, bucket, timeout).await?;
+    let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+    if snapshot.newest().index(bucket, name).is_some() {
+        return Ok(());
+    }
+    let voters = snapshot.chain.voters();
+    let has_half = 2 * voters.iter().filter(|(_, store)| reports.contains_key(store)).count() >= voters.len();
+    if has_half && reports.values().all(|report| report.layout <= snapshot.newest().version()) {
+        return Err(unknown_index_error(bucket, name));
+    }
+    let detail =
+        format!("this node knows no index {name} of bucket {bucket}, but too few members have confirmed that; retry");
+    Err(node.coordinator.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail)))
+}
+
+fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> IndexStatus {
     let mut members = Vec::new();
     let mut built = BTreeSet::new();
-    for (member, report) in layout.members().iter().zip(reports) {
+    for member in layout.members() {
+        let report = reports.get(&member.store);
         let build = report.iter().flat_map(|report| &report.builds).find(|build| build.index == index.id.0);
         let build = build.copied().unwrap_or_default();
         built.extend(build.is_built.then_some(member.store));
@@ -138,6 +183,10 @@ impl IndexKv for Node {
             let node = &self.inner.state;
             node.ensure_serving()?;
             let deadline = node.env.clock.now() + timeout;
+            if node.newest_layout()?.index(&bucket, &name).is_some() {
+                // This node may have missed a drop.
+                survey(node, &bucket, timeout).await?;
+            }
             let layout = node.newest_layout()?;
             if layout.new_index(&bucket, &name, &spec)?.is_some() {
                 wait_for_support(node, FEATURE, Release::TRAILERS, &layout, timeout / 2).await?;
@@ -156,14 +205,8 @@ impl IndexKv for Node {
         Box::pin(async move {
             let node = &self.inner.state;
             node.ensure_serving()?;
+            let reports = survey(node, &bucket, timeout).await?;
             let layout = node.newest_layout()?;
-            if layout.indexes_of(&bucket).next().is_none() {
-                return Ok(Vec::new());
-            }
-            let request = ReportBuilds { bucket: bucket.to_string() };
-            let timeout = (timeout / 2).min(REPORT_TIMEOUT);
-            let reports =
-                join_all(layout.members().iter().map(|member| builds_of(node, member, &request, timeout))).await;
             Ok(layout.indexes_of(&bucket).map(|index| status_of(self, &layout, index, &reports)).collect())
         })
     }
@@ -172,12 +215,16 @@ impl IndexKv for Node {
         Box::pin(async move {
             let node = &self.inner.state;
             node.ensure_serving()?;
+            let deadline = node.env.clock.now() + timeout;
+            if node.newest_layout()?.index(&bucket, &name).is_none() {
+                find_missed_index(node, &bucket, &name, timeout).await?;
+            }
             let make = |newest: &Layout| {
                 let dropped = newest.index(&bucket, &name).ok_or_else(|| unknown_index_error(&bucket, &name))?;
                 let next = newest.change_indexes(|all| all.retain(|index| index != dropped));
                 next.map(Some).map_err(|error| bucket_error(&error.into()))
             };
-            propose(self, node.env.clock.now() + timeout, make).await.map(drop)
+            propose(self, deadline, make).await.map(drop)
         })
     }
 }

@@ -8,7 +8,7 @@ mod emptiness;
 mod exclusion;
 mod grouping;
 pub(super) mod guard_rails;
-mod indexes;
+pub(super) mod indexes;
 mod lease;
 pub(super) mod locks;
 pub(super) mod names;

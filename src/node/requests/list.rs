@@ -19,6 +19,7 @@ use crate::kv::{
     ContextToken, ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage,
     ReadAnswer, ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
 };
+use crate::node::buckets::indexes::find_missed_index;
 use crate::protocol::causality::TokenKeys;
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
@@ -36,6 +37,11 @@ pub(super) async fn list_range(
     let node = &requests.node;
     node.wait_while_paused().await;
     let token_keys = node.ensure_serving()?;
+    if let Some(query) = &range.index
+        && node.newest_layout()?.index(bucket, &query.name).is_none()
+    {
+        Box::pin(find_missed_index(node, bucket, &query.name, options.timeout)).await?;
+    }
     // Taken first: after a purge, a context of the older generation replaces nothing.
     let layout = node.newest_layout()?;
     let settings = layout.settings(bucket);

@@ -83,7 +83,7 @@ impl<'a> IndexRead<'a> {
         loop {
             let (snapshot, routes) = coordinator.member_routes()?;
             if snapshot.newest().index(&plan.bucket, &query.index.name).is_none_or(|index| index.id != query.index.id) {
-                let detail = "the index was dropped, or its bucket purged, during the query; start again";
+                let detail = "this node has just learned that the index was dropped or its bucket purged; start again";
                 return Err(coordinator.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
             }
             let partitions = self.partitions(snapshot.newest());
