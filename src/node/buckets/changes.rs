@@ -199,7 +199,7 @@ impl BucketChanges {
         let defaults = self.catalog.default_rules();
         let cache = Box::pin(check_cache_spec(&self.node, &bucket, &spec, &before)).await?;
         Box::pin(check_special_mode(&self.node, &bucket, &spec, &before, left())).await?;
-        guard_rails::check_members(&self.node, &bucket, &spec, &before)?;
+        guard_rails::check_members(&self.node, &bucket, &spec, &before, left()).await?;
         grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
         let emptiness = EmptinessCheck::new(&self.node, &bucket, spec.ignore_unreachable == Some(true), deadline);
         let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), |newest| {

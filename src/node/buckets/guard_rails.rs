@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::changes::settings_error;
-use super::releases::{self, check_members_support};
+use super::releases::{self, wait_for_support};
 use crate::kv::admin::{BucketSpec, GuardRails};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::state::NodeState;
@@ -17,15 +17,16 @@ pub(crate) fn of(node: &NodeState, bucket: &Bucket) -> GuardRails {
 }
 
 /// Checks that no member would ignore a guard rail that `spec` adds, or drop it with its next change of the bucket.
-pub(super) fn check_members(
+pub(super) async fn check_members(
     node: &NodeState,
     bucket: &Bucket,
     spec: &BucketSpec,
     layout: &Layout,
+    timeout: Duration,
 ) -> Result<(), Error> {
     let before = of(node, bucket);
-    let added = before.with(spec).added_to(&before);
-    added.map_or(Ok(()), |setting| check_members_support(node, setting, releases::GUARD_RAILS, layout))
+    let Some(setting) = before.with(spec).added_to(&before) else { return Ok(()) };
+    wait_for_support(node, setting, releases::GUARD_RAILS, layout, timeout / 2).await
 }
 
 /// Fails if the bucket is protected. It asks a majority, because this node may have missed the setting (I-PROTECT).
