@@ -66,7 +66,8 @@ impl<'a> RangeDelete<'a> {
             kv,
             clock: clock_of(kv),
             bucket,
-            range,
+            // An earlier attempt may have left tombstones on too few replicas.
+            range: ListRange { repairs_deletes: true, ..range },
             listing,
             is_linearizable: defaults.max_clock_drift.is_some(),
             deadline: None,

@@ -68,6 +68,8 @@ async fn check_pages(cluster: &Cluster, kv: &Arc<dyn Kv>) {
     for query in ["", "prefix=", "start=&end=", "start=%00", "end=%FF%FF", "prefix=a&index=i", "prefix=a&w=9"] {
         assert_eq!(delete(query).await["code"], "bad_parameter", "{query}");
     }
+    let conditional = cluster.send(0, "DELETE", "/v1/buckets/b/keys?prefix=a", &[("If-Match", "*")], b"").await;
+    assert_eq!(conditional.problem(), "bad_parameter");
     let first = delete("end=b&limit=2&timeout=20s").await;
     assert_eq!(first["deleted"], 2);
     let rest = delete(&format!("end=b&timeout=20s&cursor={}", first["cursor"].as_str().unwrap())).await;

@@ -65,6 +65,7 @@ mod pages;
 mod product;
 mod queues;
 mod random_faults;
+mod range_delete;
 mod ranges;
 mod readiness;
 #[allow(dead_code, reason = "simulations open no socket")]

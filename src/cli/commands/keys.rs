@@ -94,6 +94,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         start: args.start.unwrap_or_default().into(),
         end: args.end.map(Into::into),
         reverse: args.reverse,
+        ..ListRange::default()
     };
     let mut options = ListOptions {
         prefix: format!("{prefix}{}", args.prefix).into(),

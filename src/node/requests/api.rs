@@ -73,7 +73,8 @@ impl Kv for Node {
         observe(&self.inner.state, request, Some(Metric::Listing), false, move |trace| {
             let options = ListOptions { trace, ..options };
             Box::pin(async move {
-                list_range(&self.inner.requests, &bucket, &range, options, ListMode::WithoutExpired).await
+                let mode = if range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
+                list_range(&self.inner.requests, &bucket, &range, options, mode).await
             })
         })
     }

@@ -32,6 +32,8 @@ pub struct ListRange {
     pub reverse: bool,
     /// The query of a secondary index, which selects and orders the keys in place of `start` and `end`.
     pub index: Option<Box<IndexQuery>>,
+    /// Whether a node in this process reads, and so repairs, each key that only some replicas have deleted.
+    pub(crate) repairs_deletes: bool,
 }
 
 impl ListRange {
@@ -66,7 +68,7 @@ impl ListRange {
 
     /// Returns whether this is the default, which releases before 0.5.0 can list too.
     pub(crate) fn is_plain(&self) -> bool {
-        *self == Self::default()
+        self.start.is_empty() && self.end.is_none() && !self.reverse && self.index.is_none()
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

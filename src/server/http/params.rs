@@ -215,6 +215,7 @@ impl<'a> Query<'a> {
             start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
             end: self.key_bytes("end", "end_b64")?,
             reverse: self.boolean("reverse")?.unwrap_or(false),
+            ..ListRange::default()
         };
         range.check()?;
         Ok(range)

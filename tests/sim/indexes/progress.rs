@@ -160,3 +160,20 @@ fn build_resumes_after_a_restart_and_keeps_the_writes_behind_its_cursor() {
         });
     }
 }
+
+#[test]
+fn node_that_missed_the_creation_never_reports_the_index_as_unknown() {
+    for seed in 1..=4 {
+        sim(seed, |time| async move {
+            let world = World::of(time, Setup::new(seed, 3)).await;
+            put(&world, 0..5, Level::All).await;
+            world.cluster.pause(2);
+            create_index(&world).await;
+            wait_for(&world, |status| status.ready).await;
+            world.cluster.resume(2);
+            let range = ListRange::default().with_index(IndexQuery::new(INDEX));
+            let rows = all_pages(&world.cluster.node(2).unwrap(), bucket(), &range, ListOptions::default()).await;
+            assert_ne!(rows.err().map(|error| error.code), Some(ErrorCode::NotKnown));
+        });
+    }
+}

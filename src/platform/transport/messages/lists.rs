@@ -123,7 +123,7 @@ impl From<&ListRange> for WireRange {
 
 impl From<WireRange> for ListRange {
     fn from(WireRange { start, end, reverse }: WireRange) -> Self {
-        Self { start, end, reverse, index: None }
+        Self { start, end, reverse, ..Self::default() }
     }
 }
 
