@@ -56,7 +56,7 @@ fn entry_format_is_stable() {
         entry,
         [&group[..], b"\x04x\0\xFF\0\x01", b"\x03\xBF\xF0\0\0\0\0\0\0\x80\0", b"\x02\x01\x01:k"].concat()
     );
-    assert_eq!(codec.key_of(&entry.into()).unwrap().as_bytes(), b":k");
+    assert_eq!(codec.key_of(&entry.into()).unwrap().as_bytes(), ":k");
 }
 
 #[test]
