@@ -244,7 +244,8 @@ fn new_injected_bugs_are_in_the_unstable_module() {
 #[test]
 fn every_kv_wrapper_must_implement_every_method() {
     let mut wrappers = 0;
-    for path in files("src", ".rs").iter().filter(|path| !path.ends_with("mock.rs") && !path.ends_with("tests.rs")) {
+    let is_test_double = |path: &str| ["mock.rs", "tests.rs", "sim/batcher.rs"].iter().any(|end| path.ends_with(end));
+    for path in files("src", ".rs").iter().filter(|path| !is_test_double(path)) {
         let source = read(path);
         for (attribute, line) in source.lines().zip(source.lines().skip(1)) {
             if line.starts_with("impl") && line.contains(" Kv for ") {

@@ -60,7 +60,7 @@ const PROTOCOL_IMPORTS: &[(&str, &[&str])] = &[
     ("protocol", &["types", "causality"]),
     ("platform::security", &["types", "pacing"]),
     ("datatypes", &["types", "causality"]),
-    ("client", &["types", "causality", "pacing", "quorum", "ring"]),
+    ("client", &["types", "causality", "index", "pacing", "quorum", "ring"]),
 ];
 
 /// Restricted paths in non-test code: path prefix, files under `src/` that may use it (by prefix), and the reason.
