@@ -153,6 +153,8 @@ async fn query_repeatedly(bucket: &BucketRun<'_>) {
             }
             // The index does not exist, or the node is not a serving member.
             Err(error) if matches!(error.code, ErrorCode::NotKnown | ErrorCode::NotServing) => {}
+            // The node lacks the index, and is cut off, so it cannot rule out a missed creation.
+            Err(error) if error.detail.contains("knows no index") => {}
             Err(error) => {
                 assert_ne!(error.code, ErrorCode::Internal, "{error}");
                 run.coverage.count(Event::QueryFailed);
