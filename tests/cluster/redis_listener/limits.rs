@@ -13,6 +13,8 @@ pub(super) async fn start(root: &std::path::Path, settings: &[(&str, &str)]) -> 
     for (key, value) in [("node.redis_listen", address.as_str()), ("cluster.partitions", "16")].iter().chain(settings) {
         servers[0].set(key, value);
     }
+    // Otherwise the peak of resident memory includes a varying amount that the node has freed.
+    servers[0].runner = vec!["env".into(), "MIMALLOC_PURGE_DELAY=0".into()];
     start_all(&mut servers).await;
     servers[0].wait_until_ready().await;
     (servers.remove(0), address)
@@ -122,7 +124,7 @@ async fn transactions_share_one_budget_for_the_values_that_they_load() {
     };
     futures_util::future::join_all((0..12).map(transact)).await;
     let growth = mebibytes("VmHWM:") - before;
-    assert!(growth < 300, "the node grew by {growth} MiB");
+    assert!(growth < 270, "the node grew by {growth} MiB");
 }
 
 /// With one runtime thread, a script that kept it would delay the other connection's reply until after its own.
