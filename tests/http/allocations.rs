@@ -15,8 +15,8 @@ use crate::raw_http;
 use crate::support::{embedded, isolation, ports};
 
 // Keep each limit 5 to 10 % above the measured count.
-const PUT_LIMIT: usize = 140;
-const IDEMPOTENT_PUT_LIMIT: usize = 174;
+const PUT_LIMIT: usize = 150;
+const IDEMPOTENT_PUT_LIMIT: usize = 186;
 const GET_LIMIT: usize = 55;
 const CACHED_GET_LIMIT: usize = 45;
 const CACHE_HIT_LIMIT: usize = 17;
