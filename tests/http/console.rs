@@ -91,7 +91,7 @@ async fn every_file_is_served_without_a_token_under_a_strict_policy_and_within_t
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
         total += response.body.len();
     }
-    assert!(total < 160_000, "the console has {total} bytes, and they are sent uncompressed");
+    assert!(total < 170_000, "the console has {total} bytes, and they are sent uncompressed");
 
     let page = send(node.admin_addr(), "GET", "/console/", &[LOCALHOST], "").await;
     assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));

@@ -19,8 +19,18 @@ use tokio_util::sync::CancellationToken;
 use crate::raw_http;
 use crate::support::embedded;
 
-const WORKERS: [&str; 9] =
-    ["mending", "transfers", "leftovers", "purging", "expiry", "collection", "anti-entropy", "hints", "scrub"];
+const WORKERS: [&str; 10] = [
+    "mending",
+    "transfers",
+    "leftovers",
+    "purging",
+    "expiry",
+    "collection",
+    "anti-entropy",
+    "hints",
+    "scrub",
+    "indexes",
+];
 
 async fn admin_of(node: &Node, stop: &CancellationToken) -> SocketAddr {
     let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
