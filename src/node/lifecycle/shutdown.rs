@@ -33,7 +33,7 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), Storage
     node.transport.shutdown().await;
     node.peers.close();
     let flushed = node.replica.shutdown(true).await;
-    node.env.tasks.shutdown().await;
+    stop_tasks(node).await;
     services.host.env.tasks.shutdown().await;
     left.and(flushed)
 }
@@ -48,7 +48,7 @@ pub(super) async fn retire(services: &NodeServices) {
     super::listeners::stop_serving(services, LAST_RESPONSE_TIME).await;
     // Only writing the clean shutdown marker can fail.
     let _unmarked = node.replica.shutdown(false).await;
-    node.env.tasks.shutdown().await;
+    stop_tasks(node).await;
     node.cache.clear();
     node.watches.clear();
     node.proposer.clear();
@@ -66,8 +66,14 @@ pub(crate) async fn crash(handle: &Node) {
     node.peers.close();
     // Only writing the clean shutdown marker can fail.
     let _unmarked = node.replica.shutdown(false).await;
-    node.env.tasks.shutdown().await;
+    stop_tasks(node).await;
     host.env.tasks.shutdown().await;
+}
+
+async fn stop_tasks(node: &NodeState) {
+    node.env.tasks.shutdown().await;
+    // A startup that was still running may have registered more handlers. Their reference cycles would keep the store open.
+    node.peers.close();
 }
 
 /// Ends disk faults permanently, so that a hung storage thread can stop.

@@ -5,6 +5,7 @@ mod indexes;
 mod ingestion;
 mod kills;
 mod races;
+mod restarts;
 mod store;
 
 use std::ops::{Bound, Range};
