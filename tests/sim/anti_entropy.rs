@@ -104,6 +104,30 @@ fn stale_replica_converges_without_reads() {
 }
 
 #[test]
+fn comparison_after_a_restart_covers_the_last_missed_write() {
+    for seed in 1..=8 {
+        sim(seed, |time| async move {
+            let cluster = Cluster::bootstrapped(time, Setup { hints: false, ..Setup::new(seed, 3) }).await;
+            for machine in 0..3 {
+                cluster.configure(machine, |config| config.node.repair_interval = 60 * MINUTE);
+                cluster.crash(machine, CrashKind::Killed);
+                cluster.start(machine).await.unwrap();
+            }
+            time.sleep(3 * MINUTE).await;
+            cluster.crash(2, CrashKind::Killed);
+            time.sleep(10 * SECOND).await;
+            put(&cluster, 0, "k", "missed", Lifetime::Unsaid).await;
+            time.sleep(SECOND).await;
+            cluster.start(2).await.unwrap();
+            time.sleep(5 * SECOND).await;
+            assert!(!are_equal(&cluster), "seed {seed}: n2 needs no repair");
+            assert!(cluster.until(3 * MINUTE, || are_equal(&cluster)).await, "seed {seed}: replicas still differ");
+            cluster.end();
+        });
+    }
+}
+
+#[test]
 fn a_paused_worker_compares_nothing_until_it_is_resumed() {
     sim(7, |time| async move {
         let cluster = diverged_cluster(time, Setup::new(7, 3)).await;

@@ -33,7 +33,7 @@ use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, Place, Replica, ReplicaError, name_of};
+use crate::dynamo::replica::{MAX_RECENT_AGE, MergeCause, Place, Replica, ReplicaError, name_of};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::GcRequest;
@@ -63,8 +63,9 @@ const PARTITIONS: usize = 128;
 const MIN_PARTITIONS: usize = 4;
 /// Minimum delay before retrying an unfinished round. Jitter adds up to the same again.
 const RETRY: Duration = Duration::from_secs(60);
-/// Minimum delay before comparing after either node comes up. Jitter adds up to the same again.
-const DELAY_AFTER_NODE_UP: Duration = Duration::from_secs(10);
+/// Minimum delay before comparing after either node comes up. An earlier comparison would skip the last missed writes as
+/// recent. Jitter adds up to half as much again.
+const DELAY_AFTER_NODE_UP: Duration = MAX_RECENT_AGE.saturating_add(TICK);
 /// Maximum time that a due comparison waits for hint delivery.
 const MAX_HINT_WAIT: Duration = Duration::from_secs(600);
 
@@ -378,7 +379,7 @@ impl AntiEntropy {
         let (timeout, owed) = (MAX_HINT_WAIT.min(interval / 2), peers.has_incoming_hints());
         for peer in mine {
             let up_since = up.get(peer).filter(|status| status.up).map(|status| status.since);
-            let soon = now + DELAY_AFTER_NODE_UP.min(interval / 2) + within(DELAY_AFTER_NODE_UP.min(interval / 2));
+            let soon = now + DELAY_AFTER_NODE_UP.min(interval / 2) + within(DELAY_AFTER_NODE_UP.min(interval) / 2);
             let schedule = all.entry(peer).or_insert(PeerSchedule { at: soon, up_since, postponed_since: None });
             if up_since.is_some() && schedule.up_since != up_since {
                 // Let a returning peer receive its hints first, even if it is overdue. The delay is bounded so that a

@@ -92,6 +92,7 @@ pub use page::{InvalidInventory, Inventory, PartitionPage};
 pub(crate) use place::bucket_of;
 pub use place::{Place, name_of, range_of};
 pub(crate) use read::{DigestRead, LocalRead};
+pub(crate) use recent::MAX_RECENT_AGE;
 pub(crate) use register::{Phase, Vote};
 pub use restored::{clear_meta, copied_from, restore};
 pub(crate) use scan::end_of_bucket;

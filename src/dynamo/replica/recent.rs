@@ -9,6 +9,8 @@ use crate::protocol::types::Mono;
 
 /// Minimum time for which a written key counts as recent.
 pub(super) const FRESH: Duration = Duration::from_secs(10);
+/// Time after which no written key counts as recent.
+pub(crate) const MAX_RECENT_AGE: Duration = FRESH.saturating_mul(2);
 /// The size of a filter, which is 512 KiB. All bits of a key are in one word.
 const WORDS: usize = 1 << 16;
 
@@ -46,8 +48,11 @@ impl RecentWrites {
         if passed < FRESH {
             return;
         }
-        let last = std::mem::replace(&mut self.current, Window { start: now, filter: Vec::new() });
-        self.previous = if passed < 2 * FRESH { last } else { Window::default() };
+        // A window that began only now would keep the previous one for too long.
+        let is_next = passed < MAX_RECENT_AGE;
+        let start = if is_next { self.current.start + FRESH } else { now };
+        let last = std::mem::replace(&mut self.current, Window { start, filter: Vec::new() });
+        self.previous = if is_next { last } else { Window::default() };
     }
 
     pub(super) fn record_write(&mut self, now: Mono, stored: &[u8]) {
@@ -76,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_key_is_fresh_for_ten_to_twenty_seconds() {
-        for (written, fresh_at, stale_at) in [(0, 9, 21), (5, 14, 26), (9, 18, 30), (100, 109, 121)] {
+        for (written, fresh_at, stale_at) in [(0, 9, 21), (0, 19, 20), (5, 14, 26), (9, 18, 30), (100, 109, 121)] {
             let mut recent = RecentWrites::default();
             recent.record_write(at(0), b"first");
             recent.record_write(at(written), b"k");
