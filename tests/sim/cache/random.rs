@@ -63,7 +63,7 @@ impl History {
         let is_separated = self.faults.iter().any(|fault| {
             [read.machine, write.machine].iter().any(|machine| fault.side.contains(machine))
                 // The invalidation for another region is still in flight when the write is acknowledged.
-&& fault.began <= acknowledged + if is_remote { bound } else { 0 }
+                && fault.began <= acknowledged + if is_remote { bound } else { 0 }
                 && read.began <= fault.ended.max(acknowledged) + bound
                 && write.began <= fault.ended + bound
         });

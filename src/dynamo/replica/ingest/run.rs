@@ -109,7 +109,7 @@ impl Run {
         last.starts_with(generation_prefix(&self.first))
             && !bucket_name_of(last).is_some_and(is_watched)
             && !shard.indexes.load().covers(last)
-&& self.checked == CheckedState::of(shard, self.partition)
+            && self.checked == CheckedState::of(shard, self.partition)
             && !shard.health.is_damaged(self.partition)
             && shard.census.is_counted(self.partition)
             // A copy of the store could have the files without the commit that follows them, or the reverse.
