@@ -45,6 +45,9 @@ impl Client {
         if range.reverse {
             request.param("reverse", "1");
         }
+        if range.repairs_deletes {
+            request.header(wire::TOMBSTONES, "repair");
+        }
         if let Some(r) = r {
             request.param("r", r.to_string());
         }

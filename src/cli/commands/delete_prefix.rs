@@ -13,7 +13,7 @@ use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
 use crate::kv::range_delete::RangeDelete;
-use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListOptions, ListRange, Pages};
+use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
 use crate::protocol::types::Bucket;
 
 /// Minimum timeout of a request, because one slow request would stop the whole deletion.
@@ -30,11 +30,20 @@ struct Deletion {
 pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(), Failure> {
     let deletion = Deletion::new(args, prefix).await?;
     let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
-    let (mut pages, mut found) = (deletion.pages(), 0);
-    while let Some(keys) = next_keys(&mut pages).await.map_err(|failure| with_deleted_count(0, failure))? {
+    // This completes the deletes of an earlier run, even if it finds no key left to delete.
+    let range = ListRange { repairs_deletes: !args.dry_run, ..ListRange::default() };
+    let mut cursor = None;
+    let mut found = 0;
+    loop {
+        let page = deletion.list(&range, cursor).await.map_err(|failure| with_deleted_count(0, failure))?;
+        let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
         if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.reach.output, false)?)? {
             return Ok(());
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            break;
         }
     }
     let mut deleted = 0;
@@ -73,8 +82,17 @@ impl Deletion {
         Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
 
-    fn pages(&self) -> Pages<'_> {
-        Pages::new(&self.client, self.bucket.clone(), self.listing.clone())
+    /// Returns a page. Fails if it omits a partition, whose keys would silently survive.
+    async fn list(&self, range: &ListRange, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
+        let options = ListOptions { cursor, ..self.listing.clone() };
+        let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
+        let page = page.map_err(|error| Failure::from_read_error(&error))?;
+        match page.gaps.first() {
+            Some(gap) => {
+                Err(Failure::new(Exit::Quorum, gap_line(gap), "check `quorate status` for down nodes, then retry"))
+            }
+            None => Ok(page),
+        }
     }
 
     /// Lists the keys again, so that memory does not grow with their number. Stops at the first failure.
@@ -90,17 +108,6 @@ impl Deletion {
         deletion.is_blind = self.blind;
         deletion.all().await.map_err(|error| with_deleted_count(deletion.deleted, delete_failure(&error)))?;
         Ok(deletion.deleted)
-    }
-}
-
-/// Returns the next page. Fails if it omits a partition, whose keys would silently survive.
-async fn next_keys(pages: &mut Pages<'_>) -> Result<Option<Vec<KeyView>>, Failure> {
-    let page = pages.next().await.transpose().map_err(|error| Failure::from_read_error(&error))?;
-    match page.as_ref().and_then(|page| page.gaps.first()) {
-        Some(gap) => {
-            Err(Failure::new(Exit::Quorum, gap_line(gap), "check `quorate status` for down nodes, then retry"))
-        }
-        None => Ok(page.map(|page| page.keys)),
     }
 }
 

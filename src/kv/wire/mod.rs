@@ -40,6 +40,9 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// `Quorate-Retry-Age`: on a retry, the milliseconds since the first attempt.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
+/// `Quorate-Tombstones`: `repair` asks a listing for read repair. Older nodes would refuse a query parameter.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const TOMBSTONES: &str = "quorate-tombstones";
 /// `Quorate-Meta-*`: user-defined metadata.
 pub const META_PREFIX: &str = "quorate-meta-";
 /// `Quorate-Replicas`: answered/needed/N.

@@ -32,7 +32,7 @@ pub struct ListRange {
     pub reverse: bool,
     /// The query of a secondary index, which selects and orders the keys in place of `start` and `end`.
     pub index: Option<Box<IndexQuery>>,
-    /// Whether a node in this process reads, and so repairs, each key that only some replicas have deleted.
+    /// Whether the node reads, and so repairs, each key that only some replicas have deleted.
     pub(crate) repairs_deletes: bool,
 }
 

@@ -249,6 +249,12 @@ const RETRY_AGE: FieldSpec = field(
     "on a retry after an unknown outcome, the milliseconds since the first attempt. If the key cannot remember that \
      far back, the write gets 504 with the reason `retry_too_old` instead of applying twice",
 );
+const TOMBSTONES: FieldSpec = field(
+    "Quorate-Tombstones",
+    ValueFormat::OneOf(&["repair"]),
+    "on a listing, `repair` reads and repairs each key that only some replicas have deleted. A client that deletes the \
+     listed keys sends it, so that a retry completes its earlier deletes",
+);
 const META: FieldSpec = field(
     "Quorate-Meta-Note",
     ValueFormat::Text,
@@ -306,7 +312,7 @@ const ROLE: FieldSpec = field(
 
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =
     &[FLOOR, IF_NONE_MATCH, ACQUIRE_LEASE, CONSISTENCY, X_CONSISTENCY, R, IF_OBJECT_MATCHES, TRACEPARENT];
-pub(super) const LIST_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, TRACEPARENT];
+pub(super) const LIST_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, TOMBSTONES, TRACEPARENT];
 pub(super) const DELETE_KEYS_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, W, TRACEPARENT];
 pub(super) const CHANGES_REQUEST_HEADERS: &[FieldSpec] =
     &[field("Last-Event-ID", ValueFormat::Text, "the cursor, as a browser sends it; overrides `cursor`"), TRACEPARENT];

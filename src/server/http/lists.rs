@@ -16,6 +16,7 @@ use super::api::Api;
 use super::compact::{CompactKey, CompactPage};
 use super::explain;
 use super::negotiation;
+use super::params::repairs_deletes;
 use super::problem::Problem;
 use super::response_size;
 use super::route_table::{Call, Reply, typed_response};
@@ -31,7 +32,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket) = (call.api, call.bucket()?);
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let (options, limit) = call.query.list_options(by_line)?;
-    let range = call.query.list_range()?;
+    let range = ListRange { repairs_deletes: repairs_deletes(&call.parts.headers)?, ..call.query.list_range()? };
     // A query or a range within one group is a read like any other, so it has the bucket's level.
     let is_read = range.index.is_some() || range.is_in_one_group(&options, group_by(api, &bucket));
     let r = if is_read { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };

@@ -103,7 +103,8 @@ fn is_reserved(name: &str) -> bool {
 }
 
 fn request_headers() -> impl Iterator<Item = &'static str> {
-    fields::PUT_REQUEST_HEADERS.iter().chain(fields::READ_REQUEST_HEADERS).map(|field| field.name)
+    let lists = [fields::PUT_REQUEST_HEADERS, fields::READ_REQUEST_HEADERS, fields::LIST_REQUEST_HEADERS];
+    lists.into_iter().flatten().map(|field| field.name)
 }
 
 /// Returns whether a header is valid in a request, or is copied from a response.

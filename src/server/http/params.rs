@@ -398,6 +398,17 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
     }
 }
 
+/// Parses `Quorate-Tombstones`.
+pub(super) fn repairs_deletes(headers: &HeaderMap) -> Result<bool, Problem> {
+    match header_text(headers, wire::TOMBSTONES)? {
+        None => Ok(false),
+        Some("repair") => Ok(true),
+        Some(text) => {
+            Err(Problem::bad_parameter(format!("Quorate-Tombstones must be repair, got {:?}", excerpt(text))))
+        }
+    }
+}
+
 /// Parses `Quorate-Retry-Age`. An age that is too large to represent is older than any key remembers.
 pub(super) fn retry_age(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let Some(text) = header_text(headers, wire::RETRY_AGE)? else { return Ok(None) };

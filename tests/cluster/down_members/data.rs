@@ -153,7 +153,7 @@ impl MissedWrites {
     }
 }
 
-async fn control_anti_entropy(cluster: &Cluster, command: WorkerCommand) {
+pub(super) async fn control_anti_entropy(cluster: &Cluster, command: WorkerCommand) {
     for server in cluster.running() {
         server.client().control_worker("anti-entropy", command).await.unwrap();
     }

@@ -8,6 +8,7 @@ pub(crate) mod data;
 mod failed_joins;
 #[cfg(target_os = "linux")]
 mod large_group;
+mod range_delete;
 mod replica_counts;
 mod slow_join;
 mod twelve_nodes;
