@@ -44,7 +44,7 @@ pub(crate) struct RangeDelete<'a> {
 }
 
 impl<'a> RangeDelete<'a> {
-    /// Prepares to read at the level of `listing`, and to write at that of `defaults`. Refuses bounds that leave no key
+    /// Prepares to read at the [`listing_level`], and to write at the level of `defaults`. Refuses bounds that leave no key
     /// out, so that an unset variable cannot empty the bucket.
     pub(crate) fn new(
         kv: &'a dyn Kv,
@@ -68,7 +68,7 @@ impl<'a> RangeDelete<'a> {
             bucket,
             // An earlier attempt may have left tombstones on too few replicas.
             range: ListRange { repairs_deletes: true, ..range },
-            listing,
+            listing: ListOptions { r: listing_level(listing.r, &defaults), ..listing },
             is_linearizable: defaults.max_clock_drift.is_some(),
             deadline: None,
             w: defaults.w,
@@ -211,10 +211,52 @@ impl<'a> RangeDelete<'a> {
     }
 }
 
+/// Returns a level that satisfies both `r` and the write level. A listing of fewer replicas would pass a key whose earlier
+/// delete has not reached `w`.
+pub(crate) fn listing_level(r: Level, defaults: &BucketDefaults) -> Level {
+    // A sloppy write promises no number of owners.
+    let w = if defaults.sloppy || defaults.w == Level::Any { r } else { defaults.w };
+    [r, w, Level::EachQuorum]
+        .into_iter()
+        .find(|level| satisfies(*level, r) && satisfies(*level, w))
+        .unwrap_or(Level::All)
+}
+
+/// Returns whether the replicas of `level` are enough for `other`, whatever N is.
+fn satisfies(level: Level, other: Level) -> bool {
+    match (level, other) {
+        _ if level == other || is_single_replica(other) => true,
+        (Level::All, _) | (Level::EachQuorum, Level::Quorum | Level::LocalQuorum) => true,
+        (Level::Quorum | Level::EachQuorum, _) => other.number() == Some(2),
+        _ => level.number().zip(other.number()).is_some_and(|(level, other)| level >= other),
+    }
+}
+
 fn not_applied(read_error: Error) -> Error {
     Error { outcome: Outcome::NotApplied, ..read_error }
 }
 
 fn with_key(id: &ObjectId, error: Error) -> Error {
     Error { detail: format!("cannot delete {id}: {}", error.detail), ..error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_satisfies_both_levels_unless_the_write_is_sloppy() {
+        let level = |r, w, sloppy| listing_level(r, &BucketDefaults { w, sloppy, ..BucketDefaults::default() });
+        for (one, other, both) in [
+            (Level::One, Level::All, Level::All),
+            (Level::LocalOne, Level::LocalQuorum, Level::LocalQuorum),
+            (Level::Count(2), Level::Quorum, Level::Quorum),
+            (Level::Two, Level::Count(4), Level::Count(4)),
+            (Level::LocalQuorum, Level::Quorum, Level::EachQuorum),
+            (Level::Three, Level::Quorum, Level::All),
+        ] {
+            assert_eq!([level(one, other, false), level(other, one, false)], [both; 2]);
+            assert_eq!([level(one, other, true), level(one, Level::Any, false)], [one; 2]);
+        }
+    }
 }

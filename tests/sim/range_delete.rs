@@ -28,7 +28,9 @@ fn repeated_deletion_brings_a_lone_tombstone_to_a_quorum() {
         time.sleep(5 * SECOND).await;
         let stale_keys = async || handle(1).read_level(Level::One).scan("").keys().await.unwrap().len();
         assert_eq!(stale_keys().await, 1);
-        assert_eq!(handle(0).delete_prefix("k").await.unwrap(), 0);
+        assert_eq!(handle(0).read_level(Level::One).delete_prefix("k").await.unwrap(), 0);
+        let at_all = handle(0).read_level(Level::One).write_level(Level::All).delete_prefix("k").await;
+        assert!(at_all.is_err(), "the down replica still has the value");
         assert_eq!(stale_keys().await, 0);
     });
 }

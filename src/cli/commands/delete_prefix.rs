@@ -12,7 +12,7 @@ use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
-use crate::kv::range_delete::RangeDelete;
+use crate::kv::range_delete::{RangeDelete, listing_level};
 use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
 use crate::protocol::types::Bucket;
 
@@ -35,7 +35,8 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     let mut cursor = None;
     let mut found = 0;
     loop {
-        let page = deletion.list(&range, cursor).await.map_err(|failure| with_deleted_count(0, failure))?;
+        let page = deletion.list(&range, cursor).await;
+        let page = page.map_err(|failure| if args.dry_run { failure } else { with_deleted_count(0, failure) })?;
         let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
         if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.reach.output, false)?)? {
@@ -78,6 +79,7 @@ impl Deletion {
         defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);
         defaults.sloppy |= levels.write_options(timeout).sloppy;
         let r = levels.read_level().unwrap_or(defaults.r);
+        let r = if args.dry_run { r } else { listing_level(r, &defaults) };
         let listing = ListOptions { prefix: prefix.to_owned().into(), r, timeout, ..ListOptions::default() };
         Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
@@ -113,7 +115,10 @@ impl Deletion {
 
 fn delete_failure(error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
-    if error.code == ErrorCode::PreconditionFailed && failure.exit != Exit::Unknown {
+    if failure.exit == Exit::Unknown {
+        return Failure { next: "run the command again, which also completes this delete".into(), ..failure };
+    }
+    if error.code == ErrorCode::PreconditionFailed {
         return Failure::new(Exit::Condition, failure.text, "the key was written meanwhile; run the command again");
     }
     failure

@@ -402,7 +402,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
 pub(super) fn repairs_deletes(headers: &HeaderMap) -> Result<bool, Problem> {
     match header_text(headers, wire::TOMBSTONES)? {
         None => Ok(false),
-        Some("repair") => Ok(true),
+        Some(text) if text.eq_ignore_ascii_case("repair") => Ok(true),
         Some(text) => {
             Err(Problem::bad_parameter(format!("Quorate-Tombstones must be repair, got {:?}", excerpt(text))))
         }

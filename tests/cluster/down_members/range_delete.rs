@@ -38,7 +38,8 @@ async fn repeated_deletion_repairs_a_replica_that_missed_the_first() {
     let handle = client.open_bucket(bucket.as_str()).unwrap().timeout(TIMEOUT);
     assert_eq!(handle.delete_prefix("handle").await.unwrap(), 0);
     let endpoint = cluster.first().client_address();
-    let output = run(&["delete", bucket.as_str(), "--prefix", "command", "--yes", "--endpoint", &endpoint]);
+    let output =
+        run(&["delete", bucket.as_str(), "--prefix", "command", "-r", "one", "--yes", "--endpoint", &endpoint]);
     assert!(output.status.success(), "{output:?}");
     for key in keys {
         assert_eq!(copies(&cluster, key).await["n3"], "deleted", "{key}");
