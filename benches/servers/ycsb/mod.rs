@@ -14,6 +14,8 @@ use subject::{Durability, Subject, System, Workload};
 
 /// Requests per second while a node is killed. Both systems can serve several times as many.
 const KILL_RATE: u32 = 300;
+/// The pause after one system's nodes are killed. A virtual machine can stall while it returns their memory to its host.
+const MEMORY_RELEASE_TIME: Duration = Duration::from_secs(45);
 
 /// The size of a run.
 #[derive(Clone, Copy)]
@@ -116,7 +118,10 @@ impl Runner<'_> {
     /// Leaves the subjects stopped. Their files stay, because deleting them could stall the disk during the next run.
     async fn run_kill(&mut self) {
         let Schedule { kill_after, kill_run_time, .. } = self.schedule;
-        for subject in &mut self.subjects {
+        for (index, subject) in self.subjects.iter_mut().enumerate() {
+            if index > 0 {
+                tokio::time::sleep(MEMORY_RELEASE_TIME).await;
+            }
             let samples = subject.run_with_kill(KILL_RATE, kill_after, kill_run_time).await;
             if let Some(samples) = self.report.check(&format!("killing a node of {}", subject.system.name()), samples) {
                 self.results.add_kill(subject.system, &samples, self.schedule);
