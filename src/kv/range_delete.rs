@@ -3,17 +3,19 @@
 //! A cursor passes a listed key only once its delete is acknowledged, or a read has found it without a value. A key that
 //! is written meanwhile may remain. Each delete is a request to the [`Kv`], so sessions and near caches see it.
 
+use std::collections::BTreeMap;
 use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::near_cache::is_single_replica;
 use super::streams::clock_of;
 use super::{
     BucketDefaults, ContextToken, Error, ErrorCode, ErrorReason, KeyView, Kv, ListCursor, ListOptions, ListRange,
-    Outcome, RangePage, ReadOptions, RepairMode, WriteOptions,
+    Outcome, RangeKey, RangePage, ReadOptions, RepairMode, WriteOptions,
 };
 use crate::platform::env::{BoxFuture, Clock};
 use crate::platform::request::{Metering, RequestContext};
@@ -32,6 +34,8 @@ pub(crate) struct RangeDelete<'a> {
     bucket: Bucket,
     range: ListRange,
     listing: ListOptions,
+    /// A second level at which each page is listed.
+    other_level: Option<Level>,
     is_linearizable: bool,
     /// The end of a single page's time. Without one, each request has the listing's timeout.
     deadline: Option<Mono>,
@@ -44,7 +48,7 @@ pub(crate) struct RangeDelete<'a> {
 }
 
 impl<'a> RangeDelete<'a> {
-    /// Prepares to read at the [`listing_level`], and to write at the level of `defaults`. Refuses bounds that leave no key
+    /// Prepares to read at the [`listing_levels`], and to write at the level of `defaults`. Refuses bounds that leave no key
     /// out, so that an unset variable cannot empty the bucket.
     pub(crate) fn new(
         kv: &'a dyn Kv,
@@ -62,13 +66,15 @@ impl<'a> RangeDelete<'a> {
             );
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
+        let (r, other_level) = listing_levels(listing.r, &defaults);
         Ok(Self {
             kv,
             clock: clock_of(kv),
             bucket,
             // An earlier attempt may have left tombstones on too few replicas.
             range: ListRange { repairs_deletes: true, ..range },
-            listing: ListOptions { r: listing_level(listing.r, &defaults), ..listing },
+            listing: ListOptions { r, ..listing },
+            other_level,
             is_linearizable: defaults.max_clock_drift.is_some(),
             deadline: None,
             w: defaults.w,
@@ -125,16 +131,53 @@ impl<'a> RangeDelete<'a> {
         if done == keys.len() {
             return Ok(cursor);
         }
-        let position = self.range.position_of(keys[done - 1].view.key.as_bytes().clone());
-        Ok(Some(self.range.cursor_after(&self.bucket, &self.listing.prefix, position)))
+        Ok(Some(self.cursor_after(&keys[done - 1])))
+    }
+
+    fn position_of(&self, key: &RangeKey) -> Bytes {
+        self.range.position_of(key.view.key.as_bytes().clone())
+    }
+
+    fn cursor_after(&self, key: &RangeKey) -> ListCursor {
+        self.range.cursor_after(&self.bucket, &self.listing.prefix, self.position_of(key))
     }
 
     async fn list(&self) -> Result<RangePage, Error> {
+        let page = self.list_at(self.listing.r, Metering::New).await?;
+        match self.other_level {
+            Some(level) => self.merge(page, self.list_at(level, Metering::Admitted).await?),
+            None => Ok(page),
+        }
+    }
+
+    async fn list_at(&self, r: Level, metering: Metering) -> Result<RangePage, Error> {
         let list = |left| {
             let timeout = if self.deadline.is_some() { left / 2 } else { left };
-            self.kv.list_range(self.bucket.clone(), self.range.clone(), ListOptions { timeout, ..self.listing.clone() })
+            let options = ListOptions { r, timeout, ..self.listing.clone() };
+            self.kv.list_range(self.bucket.clone(), self.range.clone(), options)
         };
-        self.send(Metering::New, list).await.map_err(not_applied)?.without_gaps(&self.bucket)
+        self.send(metering, list).await.map_err(not_applied)?.without_gaps(&self.bucket)
+    }
+
+    /// Returns the keys of either page, as far as both pages reach and the limit allows.
+    fn merge(&self, mut page: RangePage, other: RangePage) -> Result<RangePage, Error> {
+        let mut keys: BTreeMap<_, _> =
+            page.keys.drain(..).chain(other.keys).map(|key| (self.position_of(&key), key)).collect();
+        let mut ends = BTreeMap::new();
+        for cursor in page.cursor.take().into_iter().chain(other.cursor) {
+            let next = ListOptions { cursor: Some(cursor.clone()), ..self.listing.clone() };
+            ends.insert(self.range.resume_after(&self.bucket, &next)?, cursor);
+        }
+        if let Some((end, cursor)) = ends.pop_first() {
+            keys.retain(|position, _| *position <= end);
+            page.cursor = Some(cursor);
+        }
+        page.keys.extend(keys.into_values());
+        if page.keys.len() > self.listing.limit {
+            page.keys.truncate(self.listing.limit);
+            page.cursor = page.keys.last().map(|key| self.cursor_after(key));
+        }
+        Ok(page)
     }
 
     /// Returns `false` if the key no longer has a value. Only its first request counts against a `max_rate`.
@@ -163,7 +206,21 @@ impl<'a> RangeDelete<'a> {
     }
 
     async fn read_context(&self, id: &ObjectId, metering: Metering) -> Result<Option<ContextToken>, Error> {
-        let r = if self.is_linearizable { Level::Quorum } else { self.listing.r };
+        if self.is_linearizable {
+            return self.read_context_at(id, Level::Quorum, metering).await;
+        }
+        match (self.read_context_at(id, self.listing.r, metering).await?, self.other_level) {
+            (None, Some(level)) => self.read_context_at(id, level, Metering::Admitted).await,
+            (context, _) => Ok(context),
+        }
+    }
+
+    async fn read_context_at(
+        &self,
+        id: &ObjectId,
+        r: Level,
+        metering: Metering,
+    ) -> Result<Option<ContextToken>, Error> {
         let options = ReadOptions {
             r,
             // A near cache passes a read on if it names a mode.
@@ -211,24 +268,17 @@ impl<'a> RangeDelete<'a> {
     }
 }
 
-/// Returns a level that satisfies both `r` and the write level. A listing of fewer replicas would pass a key whose earlier
-/// delete has not reached `w`.
-pub(crate) fn listing_level(r: Level, defaults: &BucketDefaults) -> Level {
+/// Returns the one or two levels at which to list. A listing at `r` alone would pass a key whose earlier delete has not
+/// reached `w`, and a single level that implies both can need more replicas than either.
+pub(crate) fn listing_levels(r: Level, defaults: &BucketDefaults) -> (Level, Option<Level>) {
+    let w = defaults.w;
     // A sloppy write promises no number of owners.
-    let w = if defaults.sloppy || defaults.w == Level::Any { r } else { defaults.w };
-    [r, w, Level::EachQuorum]
-        .into_iter()
-        .find(|level| satisfies(*level, r) && satisfies(*level, w))
-        .unwrap_or(Level::All)
-}
-
-/// Returns whether the replicas of `level` are enough for `other`, whatever N is.
-fn satisfies(level: Level, other: Level) -> bool {
-    match (level, other) {
-        _ if level == other || is_single_replica(other) => true,
-        (Level::All, _) | (Level::EachQuorum, Level::Quorum | Level::LocalQuorum) => true,
-        (Level::Quorum | Level::EachQuorum, _) => other.number() == Some(2),
-        _ => level.number().zip(other.number()).is_some_and(|(level, other)| level >= other),
+    if r == w || defaults.sloppy || w == Level::Any || is_single_replica(w) {
+        (r, None)
+    } else if is_single_replica(r) {
+        (w, None)
+    } else {
+        (r, Some(w))
     }
 }
 
@@ -243,20 +293,42 @@ fn with_key(id: &ObjectId, error: Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::mock::{MockKv, MockRules};
 
     #[test]
-    fn listing_satisfies_both_levels_unless_the_write_is_sloppy() {
-        let level = |r, w, sloppy| listing_level(r, &BucketDefaults { w, sloppy, ..BucketDefaults::default() });
-        for (one, other, both) in [
-            (Level::One, Level::All, Level::All),
-            (Level::LocalOne, Level::LocalQuorum, Level::LocalQuorum),
-            (Level::Count(2), Level::Quorum, Level::Quorum),
-            (Level::Two, Level::Count(4), Level::Count(4)),
-            (Level::LocalQuorum, Level::Quorum, Level::EachQuorum),
-            (Level::Three, Level::Quorum, Level::All),
+    fn listing_has_both_levels_unless_one_is_implied_or_the_write_is_sloppy() {
+        let levels = |r, w, sloppy| listing_levels(r, &BucketDefaults { w, sloppy, ..BucketDefaults::default() });
+        assert_eq!(levels(Level::LocalQuorum, Level::Quorum, false), (Level::LocalQuorum, Some(Level::Quorum)));
+        assert_eq!(levels(Level::One, Level::All, false), (Level::All, None));
+        for (w, sloppy) in [(Level::Two, false), (Level::One, false), (Level::Any, false), (Level::All, true)] {
+            assert_eq!(levels(Level::Two, w, sloppy), (Level::Two, None));
+        }
+    }
+
+    #[tokio::test]
+    async fn merged_page_passes_no_key_that_either_listing_has_yet_to_reach() {
+        let kv = Arc::new(MockKv::new(MockRules::default()));
+        let bucket = Bucket::new("b").unwrap();
+        for name in ["1", "2", "3", "4", "5"] {
+            kv.open_bucket("b").unwrap().put(name, "v").await.unwrap();
+        }
+        let range = ListRange::default().with_start("1");
+        let all = kv.list_range(bucket.clone(), range.clone(), ListOptions::default()).await.unwrap();
+        let listing = ListOptions { limit: 3, ..ListOptions::default() };
+        let deletion = RangeDelete::new(&*kv, bucket, range, listing, BucketDefaults::default()).unwrap();
+        let page = |keys: &[usize], end: Option<usize>| RangePage {
+            keys: keys.iter().map(|at| all.keys[*at].clone()).collect(),
+            cursor: end.map(|at| deletion.cursor_after(&all.keys[at])),
+            ..all.clone()
+        };
+        for (one, other, merged) in [
+            (page(&[0, 2], None), page(&[1, 2], None), page(&[0, 1, 2], None)),
+            (page(&[1, 3], None), page(&[], Some(1)), page(&[1], Some(1))),
+            (page(&[0, 3], Some(3)), page(&[1], Some(2)), page(&[0, 1], Some(2))),
+            (page(&[0, 2, 4], None), page(&[1, 3], None), page(&[0, 1, 2], Some(2))),
         ] {
-            assert_eq!([level(one, other, false), level(other, one, false)], [both; 2]);
-            assert_eq!([level(one, other, true), level(one, Level::Any, false)], [one; 2]);
+            assert_eq!(deletion.merge(one.clone(), other.clone()).unwrap(), merged);
+            assert_eq!(deletion.merge(other, one).unwrap(), merged);
         }
     }
 }

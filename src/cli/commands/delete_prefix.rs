@@ -12,8 +12,9 @@ use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
-use crate::kv::range_delete::{RangeDelete, listing_level};
+use crate::kv::range_delete::{RangeDelete, listing_levels};
 use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
+use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
 /// Minimum timeout of a request, because one slow request would stop the whole deletion.
@@ -32,10 +33,12 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
     let range = ListRange { repairs_deletes: !args.dry_run, ..ListRange::default() };
+    let r = deletion.listing.r;
+    let (mut r, mut other_level) = if args.dry_run { (r, None) } else { listing_levels(r, &deletion.defaults) };
     let mut cursor = None;
     let mut found = 0;
     loop {
-        let page = deletion.list(&range, cursor).await;
+        let page = deletion.list(&range, r, cursor).await;
         let page = page.map_err(|failure| if args.dry_run { failure } else { with_deleted_count(0, failure) })?;
         let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
@@ -44,7 +47,11 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
         }
         cursor = page.cursor;
         if cursor.is_none() {
-            break;
+            // If there are keys, their deletion lists at the other level.
+            match other_level.take() {
+                Some(level) if found == 0 => r = level,
+                _ => break,
+            }
         }
     }
     let mut deleted = 0;
@@ -79,14 +86,13 @@ impl Deletion {
         defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);
         defaults.sloppy |= levels.write_options(timeout).sloppy;
         let r = levels.read_level().unwrap_or(defaults.r);
-        let r = if args.dry_run { r } else { listing_level(r, &defaults) };
         let listing = ListOptions { prefix: prefix.to_owned().into(), r, timeout, ..ListOptions::default() };
         Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
 
     /// Returns a page. Fails if it omits a partition, whose keys would silently survive.
-    async fn list(&self, range: &ListRange, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
-        let options = ListOptions { cursor, ..self.listing.clone() };
+    async fn list(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
+        let options = ListOptions { r, cursor, ..self.listing.clone() };
         let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
         let page = page.map_err(|error| Failure::from_read_error(&error))?;
         match page.gaps.first() {

@@ -44,4 +44,19 @@ async fn repeated_deletion_repairs_a_replica_that_missed_the_first() {
     for key in keys {
         assert_eq!(copies(&cluster, key).await["n3"], "deleted", "{key}");
     }
+    // No key is left at `quorum`, but the listing at `all` cannot rule one out on n2.
+    let output = run(&[
+        "delete",
+        bucket.as_str(),
+        "--prefix",
+        "command",
+        "-r",
+        "quorum",
+        "-w",
+        "all",
+        "--yes",
+        "--endpoint",
+        &endpoint,
+    ]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("stopped after deleting 0 keys"), "{output:?}");
 }
