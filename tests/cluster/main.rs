@@ -36,6 +36,8 @@ mod library;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod linearizable;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod listing_races;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod membership;
 mod memory_budget;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

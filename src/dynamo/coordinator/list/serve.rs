@@ -14,7 +14,7 @@ use crate::platform::transport::messages::lists::{
 };
 use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody};
 use crate::protocol::index::IndexId;
-use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
+use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason, RequestLayouts};
 use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
 
 /// The options of a listing that the released [`List`] message lacks.
@@ -70,6 +70,7 @@ pub(super) async fn scan_local_keys(
 ) -> Result<ListKeysReply, Reply> {
     let ScanOptions { ref range, savings, index } = *scan;
     let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
+    let outdated = |rejection| coordinator.layout_refusal_reply(rejection);
     let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
     let layout = snapshot.newest();
     let grid = layout.grid();
@@ -95,15 +96,7 @@ pub(super) async fn scan_local_keys(
         }
         match snapshot.validate_read(named, PartitionId(partition), &bucket) {
             Ok(_) => partitions.push(PartitionId(partition)),
-            Err(refusal) => match refusal.why {
-                LayoutRejectionReason::NotOwner => {
-                    unlisted.push(UnlistedPartition { partition, why: RefusalCode::NotOwner.into() })
-                }
-                LayoutRejectionReason::Syncing => {
-                    unlisted.push(UnlistedPartition { partition, why: RefusalCode::Syncing.into() })
-                }
-                _ => return Err(coordinator.layout_refusal_reply(refusal)),
-            },
+            Err(rejection) => unlisted.push(leave_out(partition, rejection).map_err(outdated)?),
         }
     }
     let kind = Some(settings.kind());
@@ -133,20 +126,31 @@ pub(super) async fn scan_local_keys(
     };
     let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
     // Check ownership again: data removed during the scan would be missing from the listing.
-    let current_layouts = coordinator.inner.layout_manager.snapshot();
-    let counts = |at: &PartitionId| {
-        let owned = current_layouts.as_deref().is_some_and(|current| {
-            std::ptr::eq(current, snapshot) || current.validate_read(named, *at, &wanted.bucket).is_ok()
-        });
-        owned && replica.counts_toward_quorum(*at)
-    };
-    let gone = partitions.iter().filter(|at| !counts(at));
-    unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));
+    let current = coordinator.inner.layout_manager.snapshot();
+    let changed = current.as_deref().filter(|current| !std::ptr::eq(*current, snapshot));
+    for &at in &partitions {
+        if let Some(Err(rejection)) = changed.map(|changed| changed.validate_read(named, at, &wanted.bucket)) {
+            unlisted.push(leave_out(at.0, rejection).map_err(outdated)?);
+        } else if current.is_none() || !replica.counts_toward_quorum(at) {
+            unlisted.push(UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() });
+        }
+    }
     read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
     let mut listed = listed_message(listing, unlisted, savings);
     read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
     listed.read = read;
     Ok(listed)
+}
+
+/// Leaves a partition out, or fails if the request's layout is outdated. Only a refusal of the whole request makes the
+/// coordinator fetch the newer layout and retry.
+fn leave_out(partition: u32, rejection: LayoutRejection) -> Result<UnlistedPartition, LayoutRejection> {
+    let code = match rejection.why {
+        LayoutRejectionReason::NotOwner => RefusalCode::NotOwner,
+        LayoutRejectionReason::Syncing => RefusalCode::Syncing,
+        _ => return Err(rejection),
+    };
+    Ok(UnlistedPartition { partition, why: code.into() })
 }
 
 fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>, savings: ListSavings) -> ListKeysReply {
