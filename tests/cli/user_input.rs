@@ -34,13 +34,16 @@ fn requested_levels_apply_with_a_node_down() {
     run(0, base, "bucket set careful r=all w=one");
     run(0, base, "fault cut n3");
     wait_for_n3(base, "down");
-    run(4, base, "put strict k v");
     run(0, base, "put strict k v -w QUORUM");
-    run(4, base, "delete strict k");
-    assert!(stderr(&run(0, base, "put careful k v")).contains("read the current version at one"));
-    run(4, base, "put careful k v -r all");
-    run(4, base, "get careful k");
-    run(4, base, "siblings careful k");
+    // Each of these commands retries for several seconds.
+    std::thread::scope(|scope| {
+        for line in
+            ["put strict k v", "delete strict k", "put careful k v -r all", "get careful k", "siblings careful k"]
+        {
+            scope.spawn(move || run(4, base, line));
+        }
+        assert!(stderr(&run(0, base, "put careful k v")).contains("read the current version at one"));
+    });
     for head in [
         "PUT /v1/kv/b/k|X-Consistency-Level: ALL",
         "PUT /v1/kv/b/k|Quorate-Consistency: all",

@@ -31,3 +31,8 @@ mod snapshot_majority;
 mod transactions;
 mod wiped_replica;
 mod world;
+
+/// These tests allocate a lot, and the C library's allocator is slower.
+#[cfg(feature = "allocator")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

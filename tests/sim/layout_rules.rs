@@ -245,7 +245,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
         )
     };
     assert_bug_caught(
-        33,
+        65,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
         &["stale", "lost"],
@@ -338,7 +338,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 #[test]
 fn transfer_must_wait_for_source_to_ack_layout() {
     let bug = inject_bug(bugs::TRANSFER_BEFORE_LAYOUT_ACK);
-    assert_bug_caught(37, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
+    assert_bug_caught(68, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
 }
 
 /// Wipes and restarts one owner after the others have missed writes.

@@ -90,3 +90,8 @@ mod sweep;
 mod transactions;
 mod watch;
 mod world;
+
+/// These tests allocate a lot, and the C library's allocator is slower.
+#[cfg(feature = "allocator")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

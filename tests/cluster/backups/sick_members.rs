@@ -91,7 +91,7 @@ async fn deleting_a_snapshot_stops_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_move_on_from_a_frozen_endpoint() {
-    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let (cluster, store) = (start_with_faults(root.path()).await, Store::directory(root.path()));
     cluster.servers[0].signal("STOP");
     cluster.servers[1].wait_until_up(2).await;
@@ -114,7 +114,7 @@ async fn commands_move_on_from_a_frozen_endpoint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_moves_on_from_an_endpoint_that_is_cut_off() {
-    let _cpu = cpu::exclusive().await;
+    let _cpu = cpu::shared().await;
     let root = tempfile::tempdir().unwrap();
     let cluster = start_with_faults(root.path()).await;
     let store = Store::directory(root.path());

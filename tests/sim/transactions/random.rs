@@ -284,7 +284,7 @@ fn no_seed_breaks_strict_serializability() {
 fn random_runs_fail_without_each_rule() {
     let is_detected = |bug: &&'static str| {
         // Few seeds have a read during a commit, so that search starts at a known one.
-        let first = if *bug == unstable::READ_PASSES_LOCK { 68 } else { 1 };
+        let first = if *bug == unstable::READ_PASSES_LOCK { 93 } else { 1 };
         let found = (first..200)
             .find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
         eprintln!("{bug}: {found:?}");
