@@ -34,7 +34,7 @@ pub(crate) struct RangeDelete<'a> {
     bucket: Bucket,
     range: ListRange,
     listing: ListOptions,
-    /// A second level at which each page is listed.
+    /// A second level at which each page is listed and each key is read.
     other_level: Option<Level>,
     is_linearizable: bool,
     /// The end of a single page's time. Without one, each request has the listing's timeout.
@@ -160,7 +160,7 @@ impl<'a> RangeDelete<'a> {
     }
 
     /// Returns the keys of either page, as far as both pages reach and the limit allows.
-    fn merge(&self, mut page: RangePage, other: RangePage) -> Result<RangePage, Error> {
+    pub(crate) fn merge(&self, mut page: RangePage, other: RangePage) -> Result<RangePage, Error> {
         let mut keys: BTreeMap<_, _> =
             page.keys.drain(..).chain(other.keys).map(|key| (self.position_of(&key), key)).collect();
         let mut ends = BTreeMap::new();
@@ -192,35 +192,34 @@ impl<'a> RangeDelete<'a> {
                 result => return result.map(|()| true),
             }
         }
-        let Some(context) = self.read_context(&id, metering).await? else { return Ok(false) };
-        match self.delete(&id, Some(context), Metering::Admitted).await {
+        if self.is_linearizable {
+            return self.read_and_delete(&id, Level::Quorum, metering).await;
+        }
+        let was_deleted = self.read_and_delete(&id, self.listing.r, metering).await?;
+        let Some(level) = self.other_level else { return Ok(was_deleted) };
+        // The replicas of the other level may have a newer version.
+        match self.read_and_delete(&id, level, Metering::Admitted).await {
+            Err(error) if was_deleted => Err(Error { outcome: Outcome::Unknown, ..error }),
+            result => Ok(result? || was_deleted),
+        }
+    }
+
+    /// Deletes the versions that a read at `r` finds, and returns whether there were any.
+    async fn read_and_delete(&self, id: &ObjectId, r: Level, metering: Metering) -> Result<bool, Error> {
+        let Some(context) = self.read_context(id, r, metering).await? else { return Ok(false) };
+        match self.delete(id, Some(context), Metering::Admitted).await {
             // A busy counter has outrun the context. Without one, the node reads and retries by itself.
             Err(error)
                 if error.reason() == Some(ErrorReason::ContextOutdated) && error.outcome == Outcome::NotApplied =>
             {
-                self.delete(&id, None, Metering::Admitted).await?;
+                self.delete(id, None, Metering::Admitted).await?;
             }
             result => result?,
         }
         Ok(true)
     }
 
-    async fn read_context(&self, id: &ObjectId, metering: Metering) -> Result<Option<ContextToken>, Error> {
-        if self.is_linearizable {
-            return self.read_context_at(id, Level::Quorum, metering).await;
-        }
-        match (self.read_context_at(id, self.listing.r, metering).await?, self.other_level) {
-            (None, Some(level)) => self.read_context_at(id, level, Metering::Admitted).await,
-            (context, _) => Ok(context),
-        }
-    }
-
-    async fn read_context_at(
-        &self,
-        id: &ObjectId,
-        r: Level,
-        metering: Metering,
-    ) -> Result<Option<ContextToken>, Error> {
+    async fn read_context(&self, id: &ObjectId, r: Level, metering: Metering) -> Result<Option<ContextToken>, Error> {
         let options = ReadOptions {
             r,
             // A near cache passes a read on if it names a mode.

@@ -33,12 +33,10 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
     let range = ListRange { repairs_deletes: !args.dry_run, ..ListRange::default() };
-    let r = deletion.listing.r;
-    let (mut r, mut other_level) = if args.dry_run { (r, None) } else { listing_levels(r, &deletion.defaults) };
     let mut cursor = None;
     let mut found = 0;
     loop {
-        let page = deletion.list(&range, r, cursor).await;
+        let page = deletion.list(&range, cursor).await;
         let page = page.map_err(|failure| if args.dry_run { failure } else { with_deleted_count(0, failure) })?;
         let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
@@ -47,11 +45,7 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
         }
         cursor = page.cursor;
         if cursor.is_none() {
-            // If there are keys, their deletion lists at the other level.
-            match other_level.take() {
-                Some(level) if found == 0 => r = level,
-                _ => break,
-            }
+            break;
         }
     }
     let mut deleted = 0;
@@ -90,8 +84,22 @@ impl Deletion {
         Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
 
-    /// Returns a page. Fails if it omits a partition, whose keys would silently survive.
-    async fn list(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
+    fn range_delete(&self) -> Result<RangeDelete<'_>, Failure> {
+        RangeDelete::new(&self.client, self.bucket.clone(), ListRange::default(), self.listing.clone(), self.defaults)
+            .map_err(|error| Failure::from_read_error(&error))
+    }
+
+    /// Returns a page of the keys that the deletion would find.
+    async fn list(&self, range: &ListRange, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
+        let (r, other_level) = listing_levels(self.listing.r, &self.defaults);
+        let page = self.list_at(range, r, cursor.clone()).await?;
+        let Some(level) = other_level else { return Ok(page) };
+        let other = self.list_at(range, level, cursor).await?;
+        self.range_delete()?.merge(page, other).map_err(|error| Failure::from_read_error(&error))
+    }
+
+    /// Fails if the page omits a partition, whose keys would silently survive.
+    async fn list_at(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
         let options = ListOptions { r, cursor, ..self.listing.clone() };
         let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
         let page = page.map_err(|error| Failure::from_read_error(&error))?;
@@ -105,14 +113,7 @@ impl Deletion {
 
     /// Lists the keys again, so that memory does not grow with their number. Stops at the first failure.
     async fn delete_all(&self) -> Result<u64, Failure> {
-        let mut deletion = RangeDelete::new(
-            &self.client,
-            self.bucket.clone(),
-            ListRange::default(),
-            self.listing.clone(),
-            self.defaults,
-        )
-        .map_err(|error| Failure::from_read_error(&error))?;
+        let mut deletion = self.range_delete()?;
         deletion.is_blind = self.blind;
         deletion.all().await.map_err(|error| with_deleted_count(deletion.deleted, delete_failure(&error)))?;
         Ok(deletion.deleted)

@@ -193,7 +193,7 @@ pub(super) const fn of(error: ErrorCode) -> Code {
         ErrorCode::IdempotencyReused => (
             StatusCode::UNPROCESSABLE_ENTITY,
             "The Idempotency-Key was used before",
-            "the Idempotency-Key was used for a different request, or a cache no longer has the result",
+            "the Idempotency-Key was used for a different request, or a cache bucket no longer has its result",
         ),
         ErrorCode::ContextRequired => {
             (StatusCode::PRECONDITION_REQUIRED, "A context is required", "the bucket refuses blind writes")
