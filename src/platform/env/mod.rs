@@ -6,6 +6,7 @@
 
 pub mod bugs;
 pub(crate) mod compute;
+pub(crate) mod join;
 #[cfg(feature = "cli")]
 pub(crate) mod ordered;
 pub mod rare_paths;
