@@ -1,6 +1,6 @@
 //! Bucket changes and blind writes on real processes (I-CREATE, I-SETTINGS, I-REPLACE).
 //!
-//! The tests use only what release 0.5.0 has, and each fails with that release in `QUORATE_SERVER_BINARY`.
+//! The tests use only what release 0.5.0 has. Each fails with that release or with 0.6.0 in `QUORATE_SERVER_BINARY`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -205,4 +205,26 @@ async fn one_of_two_changes_with_the_same_etag_fails_its_precondition() {
     };
     let results = join_all((0..2).map(change)).await;
     assert!(results.contains(&Ok(())) && results.contains(&Err(ErrorCode::PreconditionFailed)), "{results:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_overwrites_through_three_nodes_all_succeed() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let servers = start_cluster(root.path(), &ONE_REGION).await;
+    configure_bucket(&servers, "replaced", json!({"blind_writes": "overwrite"})).await;
+    configure_bucket(&servers, "cached", json!({"role": "cache", "backing": "stored"})).await;
+    let clients: Vec<_> = servers.iter().map(Server::client).collect();
+    let options = WriteOptions { timeout: TIMEOUT, ..WriteOptions::default() };
+    for (bucket, store) in [("replaced", "replaced"), ("cached", "stored")] {
+        for round in (0..100).map(|round| round.to_string()) {
+            let puts = clients.iter().map(|client| client.put(id(bucket, "k"), round.clone().into(), options.clone()));
+            for result in join_all(puts).await {
+                result.unwrap();
+            }
+            let mut values = values(&servers[0], store, "k").await;
+            values.dedup();
+            assert_eq!(values, [round], "{bucket}");
+        }
+    }
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::sloppy::{SECOND, sim};
-use crate::world::{World, id};
+use crate::world::{World, id, is_message};
 
 const LAGGING: usize = 2;
 
@@ -91,8 +91,9 @@ fn lww_write_wins_against_an_earlier_one_from_a_restarted_node() {
     }
 }
 
-#[test]
-fn replaced_delete_is_not_acknowledged_beside_an_earlier_value_from_a_restarted_node() {
+/// Has a put replace the tombstone of a delete in flight. Their coordinator has missed a value with a later timestamp.
+/// Returns the outcome of the delete, and the values afterwards.
+fn replace_a_delete_in_flight(loses: fn(&RequestBody) -> bool) -> (Outcome, String) {
     sim(1, |time| async move {
         let world = World::of(time, Setup { hints: false, ..Setup::new(1, 3) }).await;
         // This write moves the node's timestamp lease ahead.
@@ -102,14 +103,53 @@ fn replaced_delete_is_not_acknowledged_beside_an_earlier_value_from_a_restarted_
         assert!(world.cluster.wait_until_healthy(4 * SECOND).await);
         miss_write(&world, Some("old")).await;
         (0..LAGGING).for_each(|to| world.delay(LAGGING, to, SECOND / 10));
+        world.lose(move |_, _, body| loses(body));
         let follow = async {
             time.sleep(SECOND / 50).await;
             write(&world, LAGGING, Some("put"), at(Level::Quorum)).await
         };
-        let (deleted, put) = tokio::join!(write(&world, LAGGING, None, at(Level::Quorum)), follow);
+        let options = WriteOptions { timeout: 2 * SECOND, ..at(Level::Quorum) };
+        let (deleted, put) = tokio::join!(write(&world, LAGGING, None, options), follow);
         put.unwrap();
-        assert!(world.read(0, id("b", "k")).await.unwrap().contains("old"));
-        assert_eq!(deleted.unwrap_err().outcome, Outcome::Unknown);
+        let outcome = deleted.map_or_else(|error| error.outcome, |_| Outcome::Applied);
+        (outcome, world.read(0, id("b", "k")).await.unwrap())
+    })
+}
+
+#[test]
+fn replaced_delete_removes_an_earlier_value_and_spares_its_successor() {
+    assert_eq!(replace_a_delete_in_flight(|_| false), (Outcome::Applied, "put".into()));
+}
+
+#[test]
+fn replaced_delete_is_not_acknowledged_unless_the_replicas_name_its_predecessors() {
+    let (outcome, values) = replace_a_delete_in_flight(|body| is_message(body, "write.predecessors"));
+    assert_eq!(outcome, Outcome::Unknown);
+    assert!(values.contains("old") && values.contains("put"), "{values}");
+}
+
+#[test]
+fn replaced_write_spares_two_successors_that_reached_the_replicas_before_it() {
+    sim(1, |time| async move {
+        let gate = Arc::new(Mutex::new(()));
+        let world = World::of(time, Setup { hints: false, wraps: gated(&gate), ..Setup::new(1, 3) }).await;
+        world.configure("b", json!({"blind_writes": "overwrite"})).await;
+        let closed = gate.lock().await;
+        let follow = async {
+            time.sleep(SECOND / 20).await;
+            let local = ReadOptions { r: Level::One, ..ReadOptions::default() };
+            let read = world.cluster.kv(LAGGING).unwrap().get(id("b", "k"), local).await.unwrap();
+            assert_eq!(read.siblings.len(), 1);
+            let options = WriteOptions { context: Some(read.context), ..at(Level::One) };
+            write(&world, 0, Some("left"), options.clone()).await.unwrap();
+            write(&world, 1, Some("right"), options).await.unwrap();
+            drop(closed);
+        };
+        let (first, ()) = tokio::join!(write(&world, LAGGING, Some("first"), at(Level::All)), follow);
+        first.unwrap();
+        time.sleep(SECOND).await;
+        let values = world.read(0, id("b", "k")).await.unwrap();
+        assert!(values.contains("left") && values.contains("right") && !values.contains("first"), "{values}");
     });
 }
 
@@ -148,6 +188,28 @@ fn failed_second_round_is_unknown_and_a_retry_completes_it() {
 }
 
 #[test]
+fn retry_succeeds_and_spares_the_siblings_that_came_after_its_first_attempt() {
+    for is_replaced in [false, true] {
+        sim(1, |time| async move {
+            let world = after_missed_write(time, Some("old")).await;
+            // The conflict logs must be older than a timestamp can lead.
+            time.sleep(10 * SECOND).await;
+            let read = async || world.cluster.kv(0).unwrap().get(id("b", "k"), ReadOptions::default()).await.unwrap();
+            let before = read().await;
+            let once = WriteOptions { idempotency_key: Some("once".into()), ..at(Level::All) };
+            write(&world, 0, Some("first"), once.clone()).await.unwrap();
+            let context = Some(if is_replaced { read().await } else { before }.context);
+            for machine in 1..3 {
+                let options = WriteOptions { context: context.clone(), ..at(Level::All) };
+                write(&world, machine, Some("later"), options).await.unwrap();
+            }
+            assert!(write(&world, 1, Some("first"), once).await.unwrap().replayed);
+            assert_eq!(read().await.siblings.len(), if is_replaced { 2 } else { 3 });
+        });
+    }
+}
+
+#[test]
 fn second_round_spares_a_write_that_has_replaced_the_first() {
     sim(1, |time| async move {
         let world = after_missed_write(time, Some("old")).await;
@@ -162,6 +224,9 @@ fn second_round_spares_a_write_that_has_replaced_the_first() {
         };
         let (first, later) = tokio::join!(write(&world, LAGGING, Some("new"), at(Level::All)), follow);
         first.and(later).unwrap();
+        let local = ReadOptions { r: Level::One, ..ReadOptions::default() };
+        let read = world.cluster.kv(0).unwrap().get(id("b", "k"), local).await.unwrap();
+        assert!(read.siblings.iter().all(|sibling| sibling.value != Some("old".into())), "node 0 has acknowledged");
         world.heal();
         assert_only(&world, Some("later")).await;
     });
@@ -171,6 +236,12 @@ fn second_round_spares_a_write_that_has_replaced_the_first() {
 struct GatedTransport {
     inner: Arc<dyn Transport>,
     gate: Arc<Mutex<()>>,
+}
+
+fn gated(gate: &Arc<Mutex<()>>) -> NodeWrappers {
+    let gate = Arc::clone(gate);
+    let wrap = move |inner| Arc::new(GatedTransport { inner, gate: Arc::clone(&gate) }) as Arc<dyn Transport>;
+    NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() }
 }
 
 impl Transport for GatedTransport {
@@ -207,9 +278,7 @@ fn write_resent_after_a_gc_seal_replaces_what_its_coordinator_has_since_received
     for value in [None, Some("new")] {
         sim(1, |time| async move {
             let gate = Arc::new(Mutex::new(()));
-            let shared = Arc::clone(&gate);
-            let wrap = move |inner| Arc::new(GatedTransport { inner, gate: Arc::clone(&shared) }) as Arc<dyn Transport>;
-            let wraps = NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() };
+            let wraps = gated(&gate);
             let setup = Setup { hints: false, partitions: 1, linger: Some(SECOND), wraps, ..Setup::new(1, 3) };
             let world = World::of(time, setup).await;
             world.configure("b", json!({"blind_writes": "overwrite"})).await;

@@ -36,6 +36,7 @@ mod gc_faults;
 mod gossip;
 mod guard_rails;
 mod handoffs;
+mod healthy;
 mod hedging;
 mod hints;
 #[cfg(feature = "unstable")]

@@ -32,6 +32,7 @@ mod missing_regions;
 pub(crate) mod object_route;
 mod operation;
 pub(crate) mod pending;
+pub(crate) mod predecessors;
 mod put;
 mod ranking;
 mod read_memory;

@@ -87,6 +87,7 @@ impl Shard {
         // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
         take_claim()?;
         if !minted.replayed {
+            self.conflicts.record(&request.place.stored, &entry.object, &minted.object, || self.env.clock.now());
             self.store_write(entry, &minted, request);
         }
         Ok(minted)

@@ -22,6 +22,7 @@ use super::clock_status::ClockStatus;
 use crate::platform::env::Env;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{PreviousRun, StartupDecision, TimestampLease, actor_of};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::{Mutex, RwLock};
 use crate::protocol::types::{ActorId, Incarnation, Mono, NodeId, OwnershipId, PartitionId, Stamp, StoreId, Wall};
 
@@ -615,7 +616,7 @@ pub(super) fn partition_key(prefix: &[u8], partition: PartitionId) -> Vec<u8> {
 fn decode_history(bytes: &[u8]) -> BTreeMap<u64, u64> {
     let (pairs, _) = bytes.as_chunks::<16>();
     let half = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    pairs.iter().map(|pair| (half(&pair[..8]), half(&pair[8..]))).collect()
+    pairs.iter().map(|pair| (half(&pair[..8]), half(&pair[8..]))).collect_map()
 }
 
 pub(super) fn per_partition(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<(PartitionId, u64)>, StorageError> {

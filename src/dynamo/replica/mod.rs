@@ -18,6 +18,7 @@ mod client_write;
 mod clock_status;
 mod compare;
 mod compat;
+mod conflict_log;
 #[cfg(feature = "backup")]
 pub(crate) mod copied;
 mod delete;
@@ -77,6 +78,7 @@ pub(crate) use census::Size;
 pub(crate) use claim::Claim;
 pub(crate) use client_write::WriteConditions;
 pub use client_write::{ClientWriteRequest, VersionedWrite};
+pub(crate) use conflict_log::{ConflictLog, Predecessors};
 pub(crate) use delete::PurgeCursor;
 pub use delete::{BucketFn, DigestPage};
 pub use disk_space::{DiskSpaceTracker, Reserve};
@@ -164,6 +166,7 @@ struct Inner {
     hints: Arc<HintStats>,
     gc_states: Arc<gc::GcStates>,
     census: Arc<census::Census>,
+    conflicts: ConflictLog,
     snapshotting: Arc<snapshot::Snapshotting>,
     observers: observer::Observers,
     change_logs: Arc<change_log::ChangeLogs>,
@@ -242,6 +245,7 @@ impl Replica {
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
+        let conflicts = ConflictLog::new(env.clock.now());
         let census = Arc::new(census::Census::open(&*storage, identity.boot(), options.partitions)?);
         let indexes = Arc::new(arc_swap::ArcSwap::from_pointee(secondary::IndexSet::load(&*storage)?));
         let move_needed = Arc::<Notify>::default();
@@ -271,6 +275,7 @@ impl Replica {
                 .push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
             shard.gc_states = Arc::clone(&books);
             shard.census = Arc::clone(&census);
+            shard.conflicts = conflicts.clone();
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
@@ -310,6 +315,7 @@ impl Replica {
                 hints,
                 gc_states: books,
                 census,
+                conflicts,
                 snapshotting,
                 observers,
                 change_logs,

@@ -25,6 +25,7 @@ use super::census::{Census, Contribution};
 use super::change_log::{Appended, ChangeLogs};
 use super::class::{Classes, bucket_prefix_of};
 use super::client_write::{ClientWriteRequest, VersionedWrite, WriteConditions};
+use super::conflict_log::ConflictLog;
 use super::derived::Changes;
 use super::gc::GcStates;
 use super::health::Health;
@@ -216,6 +217,7 @@ pub(super) struct Shard {
     pub(super) classes: Arc<Classes>,
     pub(super) gc_states: Arc<GcStates>,
     pub(super) census: Arc<Census>,
+    pub(super) conflicts: ConflictLog,
     pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
@@ -260,6 +262,7 @@ impl Shard {
             classes: Arc::default(),
             gc_states: Arc::default(),
             census: Arc::default(),
+            conflicts: ConflictLog::default(),
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
@@ -601,6 +604,7 @@ impl Shard {
         if !self.health.disk_space().admits(&entry.object, &incoming, request.cause) {
             return Err(self.reject_for_disk_space());
         }
+        self.conflicts.record(&place.stored, &entry.object, &incoming, || self.env.clock.now());
         let merged = entry.object.merge(&incoming, &request.rules);
         self.count_dot_collisions(place.partition, &merged);
         if is_recovery && entry.object.is_empty() {

@@ -16,7 +16,7 @@ use crate::dynamo::cluster::{
     BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
     NodeContext, stored_chain,
 };
-use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService};
+use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService, predecessors};
 use crate::dynamo::peers::{Peers, Services};
 use crate::dynamo::repair::{self, WorkerRegistry};
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
@@ -180,6 +180,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     coordinator.serve_ranges();
     coordinator.serve_extended_writes();
     coordinator.serve_merkle_slices();
+    predecessors::serve(&coordinator);
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);
     names::serve(&context);

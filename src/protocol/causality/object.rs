@@ -197,6 +197,11 @@ impl Object {
         has_unseen && (!self.is_mergeable() || self.outlives_its_expiry(now()))
     }
 
+    /// Returns whether this state has seen the version `dot`, and no longer has it as a sibling.
+    pub(crate) fn has_replaced(&self, dot: Dot) -> bool {
+        self.context.covers(dot) && self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot).is_err()
+    }
+
     /// Returns the newest timestamp in the context.
     #[must_use]
     pub fn greatest_stamp(&self) -> Option<Stamp> {

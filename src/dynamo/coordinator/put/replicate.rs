@@ -279,7 +279,13 @@ impl WriteTask {
         let now = self.coordinator.inner.env.clock.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
-                if has_unseen && (self.plan.is_blind_delete() || self.located.kind().data_type().is_some()) {
+                // A replay carries the whole current copy, so no ack reports the siblings in it.
+                let hides_unseen = coordinated.replayed
+                    && coordinated.object.siblings().len() > 1
+                    && !coordinated.object.is_mergeable();
+                if (has_unseen || hides_unseen)
+                    && (self.plan.is_blind_delete() || self.located.kind().data_type().is_some())
+                {
                     self.differing.push(from);
                 }
                 let mut decided = core.on_ack(now, from, &layouts, flushed);

@@ -271,7 +271,7 @@ impl Coordinator {
     /// Rereads the local record and its GC epoch, to resend a write that was rejected because of a GC seal. Returns
     /// `None` unless the record covers `dot`: the commit may have failed, or the key may have been deleted and
     /// collected.
-    async fn reread_for_resend(&self, place: &Place, dot: Dot) -> Option<(Bytes, Epoch)> {
+    pub(super) async fn reread_for_resend(&self, place: &Place, dot: Dot) -> Option<(Bytes, Epoch)> {
         let Inner { replica, layout_manager, .. } = &*self.inner;
         let (id, snapshot) = (name_of(&place.stored)?.0, layout_manager.snapshot()?);
         let owns = snapshot.can_coordinate(place.partition, &id.bucket);

@@ -3,8 +3,9 @@
 //! An ack says whether its replica has a sibling that the write had not seen. The coordinator then fetches those replicas'
 //! copies and writes again. One more round is enough, because each earlier write was stored before the first.
 //!
-//! The second version must not erase a write that has replaced the first. In that case the coordinator only waits for the
-//! earlier values to be gone.
+//! The second version must not erase a write that has replaced the first. In that case the coordinator asks those
+//! replicas which siblings they had before the first, and replaces only these. If a replica cannot tell, the coordinator
+//! waits for the doubtful siblings to be gone.
 //!
 //! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
 //! expiry. That round is an empty update, which adopts the expiry.
@@ -18,14 +19,15 @@ use super::Round;
 use super::task::WriteTask;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{ClientWrite, CoordinatedWrite, WritePlan};
+use crate::dynamo::coordinator::predecessors::PredecessorQuery;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
-use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
+use crate::platform::transport::messages::{Read, ReplyBody, RequestBody, Write};
 use crate::protocol::causality::mergeable::Command;
-use crate::protocol::causality::{Dot, Object, Sibling, decode_object};
+use crate::protocol::causality::{Dot, Object, Sibling, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Mono, StoreId};
@@ -52,10 +54,7 @@ impl Unseen {
             return None;
         }
         // A retry may follow an attempt that failed after its first round.
-        let is_unfinished = || match is_update {
-            true => first.object.outlives_its_expiry(task.coordinator.inner.env.clock.wall()),
-            false => first.object.siblings().len() > 1,
-        };
+        let is_unfinished = || is_update && first.object.outlives_its_expiry(task.coordinator.inner.env.clock.wall());
         if task.differing.is_empty() && !(first.replayed && is_unfinished()) {
             return None;
         }
@@ -117,8 +116,9 @@ impl Unseen {
             return Err(Error::refused(ErrorCode::NotServing, "the coordinator no longer has the key"));
         }
         let mut merged = self.first.object.clone();
-        for copy in try_join_all(self.differing.iter().map(|owner| self.fetch(&located, *owner))).await? {
-            merged.merge(&copy, &located.rules);
+        let copies = try_join_all(self.differing.iter().map(|owner| self.fetch(&located, *owner))).await?;
+        for copy in &copies {
+            merged.merge(copy, &located.rules);
         }
         let mut plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
         let mut round = Round { fallback_for: None, replaces: None };
@@ -127,39 +127,94 @@ impl Unseen {
             Some(data_type) if merged.outlives_its_expiry(now) => {
                 plan.payload = Command::adopt_expiry(data_type).to_payload(now);
             }
-            None if self.needs_second_version(&merged)? => round.replaces = Some(self.first.dot),
-            _ => return Ok(None),
+            None if merged.has_replaced(self.first.dot) => {
+                let earlier = self.earlier_siblings(&located, &merged).await?;
+                if earlier.is_empty() {
+                    return self.repair(&located, &merged, &copies).await.map(|()| None);
+                }
+                plan.supersedes = Supersedes::Covered(earlier);
+            }
+            None if self.needs_second_version(&located, &merged).await? => round.replaces = Some(self.first.dot),
+            None => return self.repair(&located, &merged, &copies).await.map(|()| None),
+            Some(_) => return Ok(None),
         }
         let plan = ClientWrite { plan, first_attempt: None };
         Ok(Some(coordinator.write_version(located, plan, round, self.began, self.deadline, guard).await?.wrote))
     }
 
-    /// Returns whether a sibling can be from an earlier write. Fails if replacing it could also erase a later one.
-    fn needs_second_version(&self, merged: &Object) -> Result<bool, Error> {
-        let VersionedWrite { dot, replayed, .. } = self.first;
+    /// Returns the siblings that would keep a read from showing only this write.
+    fn other_siblings(&self, merged: &Object) -> Vec<Dot> {
         let now = self.coordinator.inner.env.clock.wall();
         let is_visible = |sibling: &&Sibling| sibling.is_live(now) || sibling.is_tombstone() && self.plan.adds_value();
-        let others = || merged.siblings().iter().filter(is_visible).filter(|sibling| sibling.dot != dot);
-        let has_older = others().any(|other| other.dot.stamp < dot.stamp);
-        let has_newer = others().any(|other| other.dot.stamp >= dot.stamp);
-        let has_possibly_earlier = || {
-            let from_elsewhere = || others().map(|other| other.dot).filter(|other| other.actor != dot.actor);
-            let first_seen = self.possibly_earlier.get_or_init(|| from_elsewhere().collect());
-            from_elsewhere().any(|other| first_seen.contains(&other))
-        };
-        let conflict =
-            |outcome| Error::new(ErrorCode::WriteTimeout, outcome, "another client has also written the key");
-        match merged.siblings().iter().any(|sibling| sibling.dot == dot) {
-            // The first attempt may have succeeded long ago.
-            true if replayed && has_newer => Err(conflict(Outcome::Unknown)),
-            true => Ok(has_older || has_newer),
-            // A version that has replaced this write has a later timestamp. So may an earlier write from a node whose
-            // timestamps lead, but not as the only sibling.
-            false if has_older || merged.siblings().len() > 1 && has_possibly_earlier() => {
-                Err(conflict(Outcome::NotApplied))
-            }
-            false => Ok(false),
+        let dots = merged.siblings().iter().filter(is_visible).map(|sibling| sibling.dot);
+        dots.filter(|dot| *dot != self.first.dot).collect()
+    }
+
+    /// Returns whether the first version has siblings to replace. Fails if that could erase a later write.
+    async fn needs_second_version(&self, located: &ObjectRoute, merged: &Object) -> Result<bool, Error> {
+        let others = self.other_siblings(merged);
+        // The first attempt may have succeeded long ago.
+        if self.first.replayed && others.iter().any(|other| other.stamp >= self.first.dot.stamp) {
+            return self.predecessors_among(located, others).await.map(|_| false);
         }
+        Ok(!others.is_empty())
+    }
+
+    /// Returns the context of the siblings that came before the first version, which another write has replaced.
+    async fn earlier_siblings(&self, located: &ObjectRoute, merged: &Object) -> Result<VersionVector, Error> {
+        let write = self.first.dot;
+        // A version that has replaced this write has a later timestamp. So may an earlier write from a node whose
+        // timestamps lead, but not as the only sibling.
+        let mut doubtful = self.other_siblings(merged);
+        doubtful.retain(|other| other.stamp < write.stamp || other.actor != write.actor && merged.siblings().len() > 1);
+        let first_seen = self.possibly_earlier.get_or_init(|| doubtful.clone());
+        doubtful.retain(|other| first_seen.contains(other));
+        if doubtful.is_empty() {
+            return Ok(VersionVector::new());
+        }
+        self.predecessors_among(located, doubtful).await
+    }
+
+    /// Returns the context of those `siblings` that a replica had before the first version.
+    ///
+    /// A replay fails if there are any. The replica may have received the first attempt after that had succeeded, and so
+    /// after a later write.
+    async fn predecessors_among(&self, located: &ObjectRoute, siblings: Vec<Dot>) -> Result<VersionVector, Error> {
+        let Self { ref coordinator, ref first, began, deadline, .. } = *self;
+        let query = PredecessorQuery { coordinator, located, write: first, began, deadline };
+        // The siblings that a replay finds may be old, so it does not wait for them to be replaced.
+        let outcome = if first.replayed { Outcome::Unknown } else { Outcome::NotApplied };
+        let conflict = || Error::new(ErrorCode::WriteTimeout, outcome, "another request has also written the key");
+        let mut context = VersionVector::new();
+        for &owner in &self.differing {
+            context.join(&query.send(owner).await.ok_or_else(conflict)?);
+        }
+        let predecessors: VersionVector = siblings.into_iter().filter(|sibling| context.covers(*sibling)).collect();
+        if first.replayed && !predecessors.is_empty() { Err(conflict()) } else { Ok(predecessors) }
+    }
+
+    /// Sends the local copy to each differing owner that still has a sibling which another write has replaced. That
+    /// write may never reach it.
+    async fn repair(&self, located: &ObjectRoute, merged: &Object, copies: &[Object]) -> Result<(), Error> {
+        let inner = &self.coordinator.inner;
+        for (&owner, copy) in self.differing.iter().zip(copies) {
+            if owner == inner.me || !self.other_siblings(copy).into_iter().any(|dot| merged.has_replaced(dot)) {
+                continue;
+            }
+            let failed =
+                || Error::refused(ErrorCode::ReplicasFailed, format!("{} was not repaired", located.name(owner)));
+            let local = self.coordinator.reread_for_resend(&located.place, self.first.dot).await;
+            let (record, Epoch(epoch)) = local.ok_or_else(failed)?;
+            let write = Write { target: located.target(), record, epoch, flush: self.plan.durable > 0, repair: true };
+            let budget = self.deadline.since(inner.env.clock.now());
+            let peers = inner.peers.traced(located.trace);
+            let call =
+                peers.call_in(owner, RequestBody::Write(write), located.version(), located.older_versions(), budget);
+            if !matches!(call.await.map(|reply| reply.tell), Ok(Some(ReplyBody::Written(_)))) {
+                return Err(failed());
+            }
+        }
+        Ok(())
     }
 
     /// Merges an owner's copy into the local one, and returns it.

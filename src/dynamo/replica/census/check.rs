@@ -10,6 +10,7 @@ use super::Contribution;
 use super::rows::{self, Table, generation_prefix};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::decode_object;
+use crate::protocol::types::collect::CollectMap as _;
 
 /// Describes each row that differs from what the records require. Ignores a census that the next start discards.
 pub(in crate::dynamo::replica) fn audit_rows(
@@ -22,7 +23,8 @@ pub(in crate::dynamo::replica) fn audit_rows(
     let read = |table: Table| table.all().scan(storage, Keyspace::Merkle).collect::<Result<BTreeMap<_, _>, _>>();
     let cursors = read(Table::Cursors)?;
     let sizes = read(Table::Sizes)?.into_iter().chain(read(Table::Expiring)?).map(|(row, sum)| (row, decode_sum(&sum)));
-    let mut surplus: BTreeMap<Bytes, u128> = sizes.chain(read(Table::Due)?.into_keys().map(|row| (row, 1))).collect();
+    let mut surplus: BTreeMap<Bytes, u128> =
+        sizes.chain(read(Table::Due)?.into_keys().map(|row| (row, 1))).collect_map();
     let mut subtract = |row, amount| {
         let sum = surplus.entry(row).or_default();
         *sum = sum.wrapping_sub(amount);

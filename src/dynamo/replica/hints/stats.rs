@@ -17,6 +17,7 @@ use super::ReplicaOptions;
 use super::record::{Hint, hint_size, partition_of, target_of};
 use super::scan::HintScan;
 use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, StoreId, Wall};
 
@@ -206,7 +207,7 @@ impl HintStats {
     /// Returns the statistics of pending hints by target.
     #[must_use]
     pub fn targets(&self) -> BTreeMap<StoreId, TargetHintStats> {
-        self.state.lock().targets.iter().map(|(target, waiting)| (*target, waiting.view())).collect()
+        self.state.lock().targets.iter().map(|(target, waiting)| (*target, waiting.view())).collect_map()
     }
 
     /// Returns the statistics for `target`, or `None` if it has no pending hints.

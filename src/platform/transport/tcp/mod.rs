@@ -51,6 +51,7 @@ use super::{CallError, CallResponse, Handler, Hello, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::pacing::LogLimiter;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 
 /// Maximum number of connections on which to try queueing a call.
@@ -341,7 +342,7 @@ impl Inner {
         let now = self.env.clock.now();
         let known = self.peers.load();
         let in_use = known.iter().filter(|(_, peer)| !peer.is_abandoned(now));
-        let mut peers: BTreeMap<_, _> = in_use.map(|(address, peer)| (address.clone(), Arc::clone(peer))).collect();
+        let mut peers: BTreeMap<_, _> = in_use.map(|(address, peer)| (address.clone(), Arc::clone(peer))).collect_map();
         let peer =
             peers.entry(address.to_owned()).or_insert_with(|| Arc::new(Peer::new(address, &self.config, now))).clone();
         self.peers.store(Arc::new(peers));

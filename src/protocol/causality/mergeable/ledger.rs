@@ -18,6 +18,7 @@ use bytes::BufMut;
 use super::entry::{put_signed, signed};
 use crate::protocol::causality::codec::{Input, put_dot, put_int, put_len};
 use crate::protocol::causality::{Dot, Fingerprint, RecordError, RequestId};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// Number of latest items that the log keeps.
@@ -164,7 +165,7 @@ impl Ledger {
     /// Returns the amount to subtract from each share that has one.
     pub(super) fn cancelled(&self) -> BTreeMap<ShareId, i128> {
         let mut cancelled: BTreeMap<_, _> =
-            self.deductions.iter().map(|(share, deduction)| (*share, deduction.amount)).collect();
+            self.deductions.iter().map(|(share, deduction)| (*share, deduction.amount)).collect_map();
         for (_, share, amount) in self.duplicates() {
             let sum = cancelled.entry(share).or_default();
             *sum = sum.wrapping_add(amount.into());
