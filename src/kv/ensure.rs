@@ -76,11 +76,16 @@ where
 {
     let deadline = env.clock.now() + CONFIGURE_TIMEOUT;
     let mut replaced = Vec::new();
+    let mut written_generation = None;
     loop {
         let before = match read().await {
             Err(error) if !replaced.is_empty() => return Err(Error { outcome: Outcome::Unknown, ..error }),
             before => before?,
         };
+        // Another client has deleted the bucket since the write, and a second write would undo that.
+        if !before.view.configured && written_generation.is_some_and(|written| written < before.view.generation) {
+            return Ok(());
+        }
         let own = before.own_settings();
         let mut wanted = merge(own.clone(), named)?;
         if before.only_listed_regions && wanted.get("only_listed_regions") == Some(&Value::Bool(true)) {
@@ -95,7 +100,10 @@ where
         let written = write(wanted.into(), guard).await;
         match written {
             _ if env.clock.now() >= deadline => return written,
-            Ok(()) => replaced.push(own),
+            Ok(()) => {
+                replaced.push(own);
+                written_generation = Some(before.view.generation);
+            }
             Err(error) if matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::Undecided) => {}
             Err(error) => return Err(error),
         }

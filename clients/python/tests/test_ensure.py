@@ -76,6 +76,18 @@ def test_it_repeats_a_write_that_a_simultaneous_one_replaced(cluster, key):
     assert view(cluster, key).items() >= {"ttl": "1m", "w": "all"}.items()
 
 
+def test_it_does_not_undo_a_delete_that_follows_its_write(cluster, key):
+    def respond(request):
+        response = request.forward(cluster.endpoints[0])
+        if request.method == "PUT":
+            url = f"{cluster.endpoints[0]}/v1/buckets/{key}?timeout=30s"
+            httpx.delete(url, trust_env=False, timeout=60).raise_for_status()
+        return response
+
+    assert len(ensure_through(respond, key, ttl=60)) == 1
+    assert not view(cluster, key)["configured"]
+
+
 def test_it_passes_on_unknown_settings_and_other_regions_and_ends(cluster):
     stored = view(cluster, "feed") | {"regions": {"eu": 2}, "newer": [1]}
     puts = ensure_through(lambda _: httpx.Response(200, json=stored), "feed", regions={"us": 0}, newest=True)

@@ -41,7 +41,7 @@ const CHECK_DELAY_MS = 500;
 const MAX_FUTILE_WRITES = 2;
 
 type WireSettings = Record<string, unknown> & { regions?: Record<string, number> };
-type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null };
+type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null; generation: number };
 
 const wireName = (option: string) => option.replace(/Ms$/, '').replace(/[A-Z]/g, (upper) => `_${upper.toLowerCase()}`);
 
@@ -133,12 +133,16 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
   const decode = (reply: Reply) => {
     core.settingsByBucket.set(core.name, decodeSettings(reply));
     const view = JSON.parse(reply.body) as View;
-    return { etag: view.etag, own: ownSettings(view) };
+    return { etag: view.etag, own: ownSettings(view), generation: view.generation };
   };
   const replaced: string[] = [];
+  let writtenGeneration = Infinity;
   const writeIfNeeded = async (): Promise<boolean> => {
     const readTimeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, timeLeft());
-    const { etag, own } = await core.call({ method: 'GET', path }, decode, { timeoutMs: readTimeoutMs, signal });
+    const read = { method: 'GET', path };
+    const { etag, own, generation } = await core.call(read, decode, { timeoutMs: readTimeoutMs, signal });
+    // Another client has deleted the bucket since the write, and a second write would undo that.
+    if (!etag && generation > writtenGeneration) return false;
     const merged = { ...own, ...named };
     for (const name of removed) if (name in own) merged[name] = NO_GUARD_RAILS.get(name);
     if (named.regions) merged.regions = { ...own.regions, ...named.regions };
@@ -152,6 +156,7 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
     const request = { method: 'PUT', path, headers, body: formatJson(merged), writes: true };
     await core.call(request, decode, { timeoutMs: timeLeft(), signal });
     replaced.push(before);
+    writtenGeneration = generation;
     return true;
   };
   let mayApply = false;

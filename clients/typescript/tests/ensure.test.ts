@@ -75,6 +75,21 @@ test('ensure repeats a write that a simultaneous one replaced', async () => {
   assertIncludes(await view(name), { ttl: '1m', w: 'all' });
 });
 
+test('ensure does not undo a delete that follows its write', async () => {
+  const name = randomUUID();
+  const puts = await ensureThrough(
+    async ({ method, forward }) => {
+      const response = await forward();
+      if (method === 'PUT') await fetch(`${cluster.endpoints[0]}/v1/buckets/${name}?timeout=30s`, { method: 'DELETE' });
+      return response;
+    },
+    name,
+    { ttlMs: 60_000 },
+  );
+  assert.equal(puts.length, 1);
+  assertIncludes(await view(name), { configured: false });
+});
+
 test('ensure passes on unknown settings and other regions, and ends', async () => {
   const stored = { ...(await view('feed')), regions: { eu: 2 }, newer: [1], etag: 'e' };
   const settings = { regions: { us: 0 }, newestOne: true };

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use quorate::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
-use quorate::kv::admin::BucketAdmin as _;
+use quorate::kv::admin::{BucketAdmin as _, Precondition};
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
 use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome};
@@ -168,6 +168,22 @@ fn processes_that_ensure_one_bucket_and_write_all_succeed() {
             }
         });
     }
+}
+
+#[test]
+fn ensure_does_not_undo_a_delete_that_follows_its_write() {
+    sim(1, |time| async move {
+        let world = &start(time, 3, None).await;
+        let node = world.cluster.node(0).unwrap();
+        let delete = async {
+            until_created(world).await;
+            time.sleep(100 * MS).await;
+            node.delete_bucket(bucket(), Precondition::default(), 5 * SECOND).await
+        };
+        let (ensured, deleted) = tokio::join!(node.ensure_bucket(bucket(), json!({"role": "cache"})), delete);
+        ensured.and(deleted).unwrap();
+        assert!(!node.bucket(&bucket()).unwrap().configured);
+    });
 }
 
 #[test]

@@ -164,10 +164,10 @@ def _restore(bucket: BucketCore[Any]) -> Plan[None]:
 
 
 def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[None]:
-    def decode(response: httpx.Response) -> tuple[str | None, Document]:
+    def decode(response: httpx.Response) -> tuple[str | None, Document, int]:
         bucket.settings_by_bucket[bucket.name] = Settings.decode(response)
         view = response.json()
-        return view["etag"], _own_settings(view)
+        return view["etag"], _own_settings(view), view["generation"]
 
     def time_left() -> float:
         return max(deadline - time.monotonic(), 0.001)
@@ -180,9 +180,14 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
     conflicts = 0
     may_apply = False
     replaced: list[Document] = []
+    written_generation = 0
     while True:
         try:
-            etag, own = yield from bucket.nodes.call(wire.Request("GET", path), decode, min(read_timeout, time_left()))
+            read = wire.Request("GET", path)
+            etag, own, generation = yield from bucket.nodes.call(read, decode, min(read_timeout, time_left()))
+            # Another client has deleted the bucket since the write, and a second write would undo that.
+            if replaced and not etag and generation > written_generation:
+                return
             merged = own | named | {name: _NO_GUARD_RAILS[name] for name in removed & own.keys()}
             if "regions" in named:
                 merged["regions"] = {**own.get("regions", {}), **named["regions"]}
@@ -196,6 +201,7 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
             request = wire.Request("PUT", path, headers=headers, body=encode_json(merged), writes=True)
             yield from bucket.nodes.call(request, decode, time_left())
             replaced.append(own)
+            written_generation = generation
             may_apply = True
             delay = random.uniform(*_CHECK_DELAY)
             if 2 * delay >= time_left():
