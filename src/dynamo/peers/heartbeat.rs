@@ -41,6 +41,10 @@ impl Peers {
         self.detector().recent_stall(self.inner.env.clock.now(), within)
     }
 
+    pub(crate) fn is_stuttering(&self) -> bool {
+        self.detector().is_stuttering(self.inner.env.clock.now())
+    }
+
     pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
         self.inner.down_causes.lock()
     }

@@ -131,6 +131,10 @@ impl ReadinessMonitor {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
                 Readiness::Provisional | Readiness::Ready => match self.node.peers.own_degradation() {
                     Some(cause) if !self.can_serve_despite(cause) => Err(format!("this node is degraded: {cause}")),
+                    // The stalls of a peer can delay that verdict.
+                    _ if self.node.peers.is_stuttering() && self.has_other_replicas_to_use() => {
+                        Err(format!("this node is degraded: {}", Cause::Stalls))
+                    }
                     _ => Ok(()),
                 },
             },

@@ -91,13 +91,22 @@ pub struct FailureDetector {
     resumed: Option<Mono>,
     /// The start of the stall that ended at `resumed`.
     stalled: Mono,
+    /// Whether that stall began soon after the previous one.
+    has_stalled_again: bool,
 }
 
 impl FailureDetector {
     /// Creates a detector with no peers.
     #[must_use]
     pub const fn new(rules: PhiRules) -> Self {
-        Self { rules, peers: BTreeMap::new(), observed: None, resumed: None, stalled: Mono(0) }
+        Self {
+            rules,
+            peers: BTreeMap::new(),
+            observed: None,
+            resumed: None,
+            stalled: Mono(0),
+            has_stalled_again: false,
+        }
     }
 
     /// Starts monitoring a peer, unless it is already monitored.
@@ -176,8 +185,14 @@ impl FailureDetector {
         self.resumed.filter(|resumed| now.since(*resumed) < within).map(|_| now.since(self.stalled))
     }
 
+    /// Returns whether this node has just stalled twice in a row, and so may be about to stall again.
+    pub(crate) fn is_stuttering(&mut self, now: Mono) -> bool {
+        self.has_stalled(now, self.rules.stall) && self.has_stalled_again
+    }
+
     fn detect_local_stall(&mut self, now: Mono) {
         if let Some(before) = self.observed.filter(|before| now.since(*before) > self.rules.stall) {
+            self.has_stalled_again = self.resumed.is_some_and(|resumed| before.since(resumed) < self.rules.stall);
             self.stalled = before;
             self.resumed = Some(now);
         }

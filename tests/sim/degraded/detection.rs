@@ -104,6 +104,24 @@ fn one_pause_cut_or_restart_degrades_no_node() {
 }
 
 #[test]
+fn stuttering_node_is_not_ready_even_if_a_peer_stalls_too() {
+    sim(1, |time| async move {
+        let world = start(time, 1, 3, None).await;
+        let node = world.cluster.node(1).unwrap();
+        node.wait_until_ready().await.unwrap();
+        for pause in 1..=8 {
+            (1..3).for_each(|machine| world.cluster.pause(machine));
+            time.sleep(510 * MS).await;
+            (1..3).for_each(|machine| world.cluster.resume(machine));
+            assert_eq!(node.ready().is_ok(), pause == 1);
+            time.sleep(100 * MS).await;
+            assert_eq!(node.ready().is_ok(), pause == 1);
+        }
+        assert!(world.cluster.until(30 * SECOND, || node.ready().is_ok()).await);
+    });
+}
+
+#[test]
 fn node_with_a_hung_disk_is_not_ready_while_the_others_have_no_quorum() {
     sim(1, |time| async move {
         let world = start(time, 1, 3, None).await;

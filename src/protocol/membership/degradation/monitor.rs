@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::report::{Cause, Report};
 use super::signal::{Rules, Signal};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Slow samples that make a node degraded. A report has the second longest delay, so when all nodes slow down at once,
@@ -157,7 +158,7 @@ impl DegradationMonitor {
     /// Compares each peer with the others in its region, which are equally far away.
     fn judge_peers(&mut self, locality: &Locality<'_>, signal: fn(&mut Peer) -> &mut Signal) {
         let longest: BTreeMap<StoreId, Duration> =
-            self.peers.iter_mut().map(|(store, peer)| (*store, signal(peer).longest(1))).collect();
+            self.peers.iter_mut().map(|(store, peer)| (*store, signal(peer).longest(1))).collect_map();
         for (store, region) in &locality.peers {
             let others = locality.in_region(region).filter(|other| other != store);
             let usual = majority_bound(others.filter_map(|other| longest.get(&other).copied()));
