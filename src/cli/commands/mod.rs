@@ -51,6 +51,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use crate::cli::support::args::{
     AdminArgs, ConnectionArgs, DeleteArgs, DemoArgs, DevArgs, GetArgs, PutArgs, ServerArgs, WhereArgs,
 };
+use crate::cli::support::build_profile::warn_if_unoptimised;
 use crate::cli::support::connect::TargetNodes;
 use crate::cli::support::help::MAX_WIDTH;
 use crate::cli::support::output::{Failure, print};
@@ -265,6 +266,9 @@ enum Command {
 impl Cli {
     /// Runs the command.
     pub(super) async fn run(self) -> Result<(), Failure> {
+        if matches!(self.command, Command::Bench(_) | Command::Lab(_)) {
+            warn_if_unoptimised();
+        }
         match self.command {
             Command::Server(args) => Box::pin(server::server(*args)).await,
             Command::Dev(args) => Box::pin(dev::dev(args)).await,

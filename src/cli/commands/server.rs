@@ -14,6 +14,7 @@ use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::daemon::settings::{load, settings_failure};
 use crate::cli::daemon::startup::report_until_ready;
 use crate::cli::support::args::ServerArgs;
+use crate::cli::support::build_profile::{IS_UNOPTIMISED, UNOPTIMISED_WARNING};
 use crate::cli::support::output::{Exit, Failure, print};
 use crate::cli::support::signals::{Signals, listen_for};
 use crate::dynamo::cluster::JoinState;
@@ -26,6 +27,9 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     let signals = Signals::for_server()?;
     let hangup = listen_for(SignalKind::hangup())?;
     let settings = &resolved.settings;
+    if IS_UNOPTIMISED {
+        warn!("{UNOPTIMISED_WARNING}");
+    }
     for ignored in &settings.ignored {
         warn!(ignored, "ignoring an environment variable");
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::args::{AdminArgs, ConnectionArgs};
@@ -13,6 +12,8 @@ use super::text_file;
 use crate::cli::config::host_port;
 use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
 use crate::kv::admin::{MemberView, Status, WithDegraded};
+use crate::platform::env::join::join_all;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::parse;
 
 /// The choice of nodes for a command that sends many requests.
@@ -112,7 +113,8 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
         let status = client_of(args, Some(url.trim_end_matches('/').to_owned())).ok()?.status().await.ok()?;
         (status.cluster == cluster).then(|| (status.node, credentials.url(url)))
     };
-    let identified: BTreeMap<_, _> = join_all(args.admin.iter().map(identify)).await.into_iter().flatten().collect();
+    let identified: BTreeMap<_, _> =
+        join_all(args.admin.iter().map(identify)).await.into_iter().flatten().collect_map();
     let conventional = |member: &MemberView| admin_url(&credentials.discovered_url(given, &member.addresses.client));
     // Releases before 0.4.0 report no addresses.
     let follows_convention = admin_addresses.is_empty()

@@ -1,6 +1,7 @@
 //! Helpers that several commands share: arguments, connections, files and output.
 
 pub(super) mod args;
+pub(super) mod build_profile;
 pub(super) mod connect;
 pub(super) mod credentials;
 pub(super) mod degraded;

@@ -1,6 +1,5 @@
 //! The common flow of commands that query several nodes and print their views.
 
-use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::args::Format;
@@ -8,6 +7,7 @@ use super::connect::{NodeResponse, report_unreachable};
 use super::output::{Failure, json, print};
 use crate::client::Client;
 use crate::kv::Error;
+use crate::platform::env::join::join_all;
 
 /// Queries the nodes concurrently. `name_of` returns the name that a node reports for itself.
 pub(crate) async fn query<T>(

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use super::cluster::DemoCluster;
 use crate::cli::commands::status::render;
+use crate::cli::support::build_profile::IS_UNOPTIMISED;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, explain_table, print};
 use crate::client::{Client, ClientConfig};
 use crate::kv::admin::Status;
@@ -29,6 +30,13 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Bucket and key used in the single-key examples (Tokyo).
 const TOWN: &str = "cities/JP/1850147";
+
+/// Returns the keys and values that the demo loads. An unoptimised build takes every tenth town, and [`TOWN`].
+fn towns() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let all = CITIES.lines().skip(1).filter_map(|line| line.split_once('\t'));
+    let is_loaded = |index: usize, key: &str| !IS_UNOPTIMISED || index.is_multiple_of(10) || TOWN.ends_with(key);
+    all.enumerate().filter_map(move |(index, (key, value))| is_loaded(index, key).then_some((key, value)))
+}
 
 /// An HTTP request that can be sent or printed as a curl command.
 struct DemoRequest {
@@ -131,9 +139,10 @@ impl<'a> Walkthrough<'a> {
     }
 
     async fn load(&mut self) -> Result<(), Failure> {
-        self.print_heading(
-            "34,006 towns of the world, each on three nodes, acknowledged by two (W = 2), flushed to disk",
-        )?;
+        let total = towns().count();
+        self.print_heading(&format!(
+            "{total} towns of the world, each on three nodes, acknowledged by two (W = 2), flushed to disk"
+        ))?;
         let clients = self.clients()?;
         let began = self.env.clock.now();
         let count = self.each_town("writing", &clients, |client, id, value| async move {
@@ -149,7 +158,8 @@ impl<'a> Walkthrough<'a> {
         let count = count.await?;
         let seconds = self.env.clock.now().since(began).as_secs_f64();
         let rate = count as f64 / seconds;
-        self.check(count == 34_006, &format!("{count} acknowledged in {seconds:.1} s: {rate:.0} a second"))
+        let build = if IS_UNOPTIMISED { " in this unoptimised build" } else { "" };
+        self.check(count == total, &format!("{count} acknowledged in {seconds:.1} s: {rate:.0} a second{build}"))
     }
 
     async fn write_and_read(&mut self) -> Result<(), Failure> {
@@ -243,7 +253,8 @@ impl<'a> Walkthrough<'a> {
             }
         });
         let count = count.await?;
-        self.check(count == 34_006, &format!("{count} of 34006 towns read, none lost"))
+        let total = towns().count();
+        self.check(count == total, &format!("{count} of {total} towns read, none lost"))
     }
 
     async fn conflict(&mut self) -> Result<(), Failure> {
@@ -364,10 +375,9 @@ impl<'a> Walkthrough<'a> {
             let _ = write!(text, "{:.0}/s", state.per_sec());
         };
         let style = style.with_key("rate", rate);
-        let towns = CITIES.lines().skip(1).filter_map(|line| line.split_once('\t'));
-        let bar = ProgressBar::new(towns.clone().count() as u64).with_style(style).with_prefix(verb);
+        let bar = ProgressBar::new(towns().count() as u64).with_style(style).with_prefix(verb);
         let bucket = Bucket::new("cities").map_err(|error| Failure::new(Exit::Failed, error.to_string(), ""))?;
-        let jobs = towns.zip(clients.iter().cycle()).filter_map(|((key, value), client)| {
+        let jobs = towns().zip(clients.iter().cycle()).filter_map(|((key, value), client)| {
             let id = ObjectId::new(bucket.clone(), Key::new(key.as_bytes().to_vec()).ok()?);
             Some(operation(client.clone(), id, value))
         });
@@ -426,7 +436,7 @@ impl<'a> Walkthrough<'a> {
     }
 
     fn envelope(&self, answer: &DemoResponse) -> Result<Envelope, Failure> {
-        serde_json::from_str(&answer.body).map_err(|error| {
+        serde_json::from_slice(answer.body.as_bytes()).map_err(|error| {
             Failure::new(
                 Exit::Failed,
                 format!("response with status {} is not a valid envelope ({error}): {}", answer.status, answer.body),
