@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use prost::Message;
 
 use crate::dynamo::peers::Peers;
 use crate::kv::clients::{ClientDirectory, ClientSource, ListedClient};
 use crate::platform::env::BoxFuture;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::near_cache::is_single_replica;
 use super::streams::clock_of;
@@ -17,9 +16,11 @@ use super::{
     BucketDefaults, ContextToken, Error, ErrorCode, ErrorReason, KeyView, Kv, ListCursor, ListOptions, ListRange,
     Outcome, RangeKey, RangePage, ReadOptions, RepairMode, WriteOptions,
 };
+use crate::platform::env::join::join_all;
 use crate::platform::env::{BoxFuture, Clock};
 use crate::platform::request::{Metering, RequestContext};
 use crate::protocol::quorum::Level;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
 
 /// Number of keys that are deleted at once.
@@ -162,7 +163,7 @@ impl<'a> RangeDelete<'a> {
     /// Returns the keys of either page, as far as both pages reach and the limit allows.
     pub(crate) fn merge(&self, mut page: RangePage, other: RangePage) -> Result<RangePage, Error> {
         let mut keys: BTreeMap<_, _> =
-            page.keys.drain(..).chain(other.keys).map(|key| (self.position_of(&key), key)).collect();
+            page.keys.drain(..).chain(other.keys).map(|key| (self.position_of(&key), key)).collect_map();
         let mut ends = BTreeMap::new();
         for cursor in page.cursor.take().into_iter().chain(other.cursor) {
             let next = ListOptions { cursor: Some(cursor.clone()), ..self.listing.clone() };

@@ -1,6 +1,5 @@
 //! Fetches a member's part of a backup into a directory, in the form of a snapshot's part.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
@@ -19,6 +18,7 @@ use crate::node::verify_snapshot::verify_snapshot;
 use crate::platform::env::Env;
 use crate::platform::storage::directories::{NOTE, STORE, SUMS, verify_file, with_path};
 use crate::protocol::snapshot;
+use crate::protocol::types::collect::CollectMap as _;
 
 const CONCURRENCY: usize = 4;
 const RESUME_DELAY: Duration = Duration::from_millis(200);
@@ -88,7 +88,7 @@ pub(crate) async fn check_spares(
     let files =
         manifest.parts.iter().flat_map(|part| part.files.iter().map(move |file| (&file.checksum, (part, file))));
     let mut problems = Vec::new();
-    for (part, file) in files.collect::<BTreeMap<_, _>>().into_values() {
+    for (part, file) in files.collect_map().into_values() {
         if stored.copies_of(file).nth(1).is_none() {
             continue;
         }

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use crate::cli::config::{LogFormat, LogSettings, ResolvedSettings, Settings};
@@ -18,6 +17,7 @@ use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
 use crate::node::FaultHost;
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 
 /// Capacity of the queue of kill and restart requests.
 const NODE_ACTION_CAPACITY: usize = 64;

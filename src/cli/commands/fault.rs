@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
-use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::cli::support::args::{AdminArgs, Format};
@@ -16,6 +15,7 @@ use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print,
 use crate::client::Client;
 use crate::kv::admin::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultsView, MemberView};
 use crate::kv::{Error, ErrorCode};
+use crate::platform::env::join::join_all;
 
 pub(super) const FAULT: &str = "\
 Works only with `quorate dev`, `quorate demo --keep` and nodes started with --enable-faults. `quorate status` shows

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
-use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::cli::config;
@@ -19,6 +18,7 @@ use crate::cli::support::output::{
 };
 use crate::kv::admin::{HintsLeft, HintsView, HintsWaited};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::protocol::types::Wall;
 
 pub(super) const HINTS: &str = "\

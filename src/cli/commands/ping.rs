@@ -1,12 +1,12 @@
 //! `quorate ping`: checks that endpoints respond to clients.
 
-use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Failure, json, micros, print};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 
 pub(super) const PING: &str = "\
 Sends one request to each endpoint, and fails unless all of them respond. The time includes connecting. A response

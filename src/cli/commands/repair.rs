@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 use comfy_table::Cell;
-use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::cli::support::args::Format;
@@ -18,6 +17,7 @@ use crate::client::Client;
 use crate::kv::Error;
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{RepairRequest, RepairView};
+use crate::platform::env::join::join_all;
 use crate::platform::env::{Clock, Env};
 
 pub(super) const REPAIR: &str = "\

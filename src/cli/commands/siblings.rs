@@ -8,7 +8,6 @@ use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
@@ -24,6 +23,7 @@ use crate::kv::admin::{OwnerView, Owners};
 use crate::kv::wire::Envelope;
 use crate::kv::{Kv, Lifetime, ReadAnswer, SiblingView, Value, WriteOptions};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{ActorId, ObjectId};
 

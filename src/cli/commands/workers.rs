@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
-use futures_util::future::join_all;
 
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::{NodeResponse, TargetNodes, report_unreachable};
@@ -11,6 +10,7 @@ use crate::cli::support::output::{
     Failure, OutputStyle, format_timestamp, json, note, print, shorten_error, size, state_cell, table,
 };
 use crate::kv::admin::{ScrubView, WorkerCommand, WorkerView, WorkersView};
+use crate::platform::env::join::join_all;
 
 pub(super) const WORKERS: &str = "\
 Applies to every member, or only to the nodes given with --node or --admin. A paused

@@ -12,6 +12,7 @@ use super::keys::{AppliesOn, KEYS, SECRET};
 use super::settings::Settings;
 use super::toml_keys::{flatten, key_line_numbers};
 use super::value::RawValue;
+use crate::protocol::types::collect::CollectMap as _;
 
 /// The reference configuration file, which documents every key and its default.
 pub(in crate::cli) const DOCUMENTED: &str = include_str!("../../../config/quorate.toml");
@@ -51,7 +52,7 @@ fn documented() -> BTreeMap<String, Documented> {
         let example = !defaults.contains_key(&key);
         (key, Documented { value: value.clone(), example })
     };
-    all.into_iter().map(entry).collect()
+    all.into_iter().map(entry).collect_map()
 }
 
 /// Converts a raw value to the TOML type of `like`, because variables and flags supply every value as a string.

@@ -18,6 +18,7 @@ use super::random::Random;
 use super::value_type::ValueType;
 use crate::datatypes::btree::{Items, Pages, Sequence, TreeId};
 use crate::protocol::types::Wall;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::entry::{Change, Entry, Rejection};
 
 /// The longest time to live of any value. `quorate import` would refuse a later expiry.
@@ -189,7 +190,7 @@ impl<'a> Slot<'a> {
         };
         self.spend(listed.len() + (1 + self.others.len()) * pattern.len())?;
         let used = self.others.iter().chain(self.selected.as_deref().map(|key| (key, &self.copy)));
-        let mut exists: BTreeMap<_, _> = listed.iter().map(|key| (key, true)).collect();
+        let mut exists: BTreeMap<_, _> = listed.iter().map(|key| (key, true)).collect_map();
         exists
             .extend(used.filter(|(key, _)| glob_matches(pattern, key)).map(|(key, copy)| (key, copy.entry.is_some())));
         Ok(exists.into_iter().filter(|(_, exists)| *exists).map(|(key, _)| key.clone()).collect())

@@ -13,13 +13,13 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tracing::{error, info, warn};
 
 use super::consensus::RPC_TIMEOUT;
 use super::layout_manager::{LayoutManager, LocalProgress, POLL_INTERVAL};
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::bugs;
+use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, WirePaxosReply as WireReply};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};

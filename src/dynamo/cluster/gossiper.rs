@@ -15,7 +15,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
 use prost::Message as _;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -25,6 +24,7 @@ use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_byt
 use super::{BucketSettingsManager, LayoutManager, confirmations};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::{Replica, ReplicaError, StrandedKeys, WriteBlockReason};
+use crate::platform::env::join::join_all;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gossip::{
@@ -35,6 +35,7 @@ use crate::platform::transport::{CallError, Hello};
 use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
 use crate::protocol::ring::confirmation::Confirmations;
 use crate::protocol::ring::{Layout, Member, Tracker};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, NodeId, StoreId, Wall};
 
@@ -337,7 +338,8 @@ impl Gossiper {
         let (me, up) = (peers.hello(), peers.up());
         let others = layouts.iter().flat_map(Layout::members);
         let others = others.filter(|member| member.store != me.store && !ended.contains(&member.store));
-        let stores: BTreeMap<String, StoreId> = others.map(|other| (peers.address_of(other), other.store)).collect();
+        let stores: BTreeMap<String, StoreId> =
+            others.map(|other| (peers.address_of(other), other.store)).collect_map();
         let (live, dead): (Vec<&str>, Vec<&str>) =
             stores.keys().map(String::as_str).partition(|other| up.is_up(stores[*other]));
         let seeds = seeds.load_full();

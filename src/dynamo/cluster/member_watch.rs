@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::ExtensionError;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::observations::{MemberObservation, ObservationsReply, QueryObservations};
 use crate::protocol::ring::auto::agreement::{Observations, Reports};
 use crate::protocol::ring::change::has_same_owners;

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::LayoutManager;
 use crate::dynamo::peers::{Caller, ExtensionError, Peers};
+use crate::platform::env::join::join_all;
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
 use crate::platform::transport::messages::probes::{ExclusionProbe, QueryRelease, SupportProbe, TransactionProbe};

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tracing::{error, warn};
 
 use super::Peers;
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
+use crate::platform::env::join::join_all;
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, ReplyBody, RequestBody};
 use crate::protocol::causality::{PeerRunRecord, PreviousRun, StartupDecision, on_start};

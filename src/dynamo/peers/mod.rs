@@ -45,6 +45,7 @@ use crate::protocol::membership::degradation::{Cause, Verdict};
 use crate::protocol::membership::{FailureDetector, PhiRules};
 use crate::protocol::pacing::LatencyWindow;
 use crate::protocol::ring::{Chain, Member};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
 
@@ -376,7 +377,7 @@ impl Peers {
         let Some(chain) = self.inner.chain.load_full() else { return };
         let me = self.hello().store;
         let members: BTreeMap<StoreId, String> =
-            members_of(&chain).map(|member| (member.store, self.address_of(member))).collect();
+            members_of(&chain).map(|member| (member.store, self.address_of(member))).collect_map();
         let since = self.inner.env.clock.now();
         if members.len() == 1 {
             self.inner.has_reached_cluster.store(true, Ordering::Release);

@@ -15,13 +15,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tracing::{info, warn};
 
 use super::heartbeat::DownCause;
 use super::identity_check::is_outdated_by;
 use super::{Caller, PeerStatus, Peers, member_of, members_of};
 use crate::dynamo::replica::ReplicaError;
+use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::addresses::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
 use crate::platform::transport::messages::extension::{Extension, name_of};
@@ -29,6 +29,7 @@ use crate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, R
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::ring::Member;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::collect::CollectMap as _;
 
 /// Metadata key of the directory ID of the last run at the member's recorded address.
 const DIRECTORY_ID: &[u8] = b"identity/directory";
@@ -279,6 +280,6 @@ impl MoveAnnouncer {
         let calls: Vec<_> =
             targets.iter().map(|at| self.peers.send_to_address(at, &message, ANNOUNCE_TIMEOUT)).collect();
         let replies = join_all(calls).await;
-        targets.into_iter().zip(replies).filter_map(|(address, reply)| Some((address, reply.ok()?))).collect()
+        targets.into_iter().zip(replies).filter_map(|(address, reply)| Some((address, reply.ok()?))).collect_map()
     }
 }

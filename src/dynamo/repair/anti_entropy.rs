@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tokio::sync::{Mutex as Turn, MutexGuard as TurnGuard};
 use tracing::{debug, info, warn};
 
@@ -35,6 +34,7 @@ use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MAX_RECENT_AGE, MergeCause, Place, Replica, ReplicaError, name_of};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend};
@@ -47,6 +47,7 @@ use crate::protocol::merkle::{
 use crate::protocol::ring::live::{replicas_of, settings_of};
 use crate::protocol::ring::sync::placements;
 use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, Setting, StoreId};
 
@@ -775,7 +776,7 @@ fn shared_partitions(layout: &Layout, me: StoreId, peer: StoreId) -> SharedParti
     let spec = layout.spec();
     let configured = spec.buckets.values();
     let classes: BTreeMap<u16, &BucketSettings> =
-        configured.chain([&spec.default_bucket]).map(|settings| (layout.class_of(settings), settings)).collect();
+        configured.chain([&spec.default_bucket]).map(|settings| (layout.class_of(settings), settings)).collect_map();
     let mut shared = SharedPartitions::new();
     for partition in layout.partitions_of(me) {
         let both = |settings: &BucketSettings| {

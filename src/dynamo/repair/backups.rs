@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
@@ -17,6 +16,7 @@ use crate::dynamo::replica::Replica;
 use crate::kv::admin::backups::{PartDocument, SnapshotFile};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Copies, CopyFile, Keyspace, StorageError};
 use crate::platform::transport::messages::backup::{BackupCompleted, SnapshotReadReply, SnapshotReadRequest, WireFile};

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 
 use super::error::RepairError;
@@ -25,6 +24,7 @@ use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{BucketFn, Place, Replica, name_of};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::layouts::ListDigests;
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Target, Write};

@@ -25,9 +25,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tracing::{debug, info};
 
+use crate::platform::env::join::join_all;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 
 pub use step::execute_gc_step;
@@ -253,7 +254,7 @@ impl Reaper {
             let rounds = if left { replica.rounds(at).rounds } else { BTreeMap::new() };
             rounds.into_iter().find(|(_, stage)| *stage == GcStage::Dropped).map(|(id, _)| (at, id))
         };
-        let left: BTreeMap<PartitionId, GcRoundId> = layout.grid().partitions().filter_map(round).collect();
+        let left: BTreeMap<PartitionId, GcRoundId> = layout.grid().partitions().filter_map(round).collect_map();
         let mut memory = self.lock_state();
         // A newer round shows that the coordinator is active.
         memory.awaiting_next_round.retain(|at, (id, _)| left.get(at) == Some(id));

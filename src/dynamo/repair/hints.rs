@@ -26,7 +26,6 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
@@ -42,6 +41,7 @@ use crate::dynamo::replica::StrandedKeys;
 use crate::dynamo::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
+use crate::platform::env::join::join_all;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::{HintDropReason, Metrics};
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, Target, Write};
@@ -50,6 +50,7 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::{AdaptiveWindow, Backoff};
 use crate::protocol::ring::BucketSettings;
 use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
 
@@ -801,7 +802,7 @@ pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Durati
     loop {
         let targets = replica.hints().targets().into_keys();
         let left = targets.map(|target| (target, replica.hints().count_created_until(target, until)));
-        let left: BTreeMap<StoreId, u64> = left.filter(|(_, count)| *count > 0).collect();
+        let left: BTreeMap<StoreId, u64> = left.filter(|(_, count)| *count > 0).collect_map();
         let now = env.clock.now();
         if left.is_empty() || now >= give_up {
             return left;

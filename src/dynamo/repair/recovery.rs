@@ -24,7 +24,6 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 
 use self::cursors::Cursors;
@@ -34,6 +33,7 @@ use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Quarantined, Replica, ReplicaError, name_of};
+use crate::platform::env::join::join_all;
 use crate::platform::env::{Env, bugs};
 use crate::platform::transport::messages::{
     BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, ReplyBody, RequestBody, Target,
@@ -43,6 +43,7 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Incarnation, Key, ObjectId, PartitionId, StoreId};
 
@@ -272,7 +273,7 @@ impl RecoveryWorker {
             }
         };
         let settled = join_all(others.iter().map(|store| query(*store))).await;
-        others.into_iter().zip(settled).collect()
+        others.into_iter().zip(settled).collect_map()
     }
 
     /// Returns the nodes that share any bucket of the partition with this node in any live layout, except removed

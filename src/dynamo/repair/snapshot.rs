@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -39,6 +38,7 @@ use crate::dynamo::replica::Replica;
 use crate::dynamo::replica::snapshot::{MAX_PAUSE, PAUSE_ENDED, SlotAccess, SlotVersions};
 use crate::kv::wire::date;
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply, SnapshotStepRequest};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};

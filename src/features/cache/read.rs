@@ -157,7 +157,7 @@ impl Cache {
             if let Some(marker) = reply.record.filter(|_| target.bucket.backing().is_none()) {
                 self.table.adopt(target, marker);
             }
-            return serde_json::from_str(error).ok().map(Err);
+            return serde_json::from_slice(error.as_bytes()).ok().map(Err);
         }
         let outcome = reply.outcome();
         let Some(mut record) = reply.record else {

@@ -6,6 +6,7 @@ use super::list::ENTRIES_PER_YIELD;
 use super::state::Cache;
 use crate::dynamo::replica::Size;
 use crate::protocol::types::Bucket;
+use crate::protocol::types::collect::CollectMap as _;
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CacheSize {
@@ -22,7 +23,7 @@ impl Cache {
     pub(crate) async fn measure(&self) -> BTreeMap<Bucket, CacheSize> {
         let buckets: Vec<_> = self.catalog().buckets.values().cloned().collect();
         let mut sizes: BTreeMap<_, _> =
-            buckets.iter().map(|bucket| (bucket.namespace, (bucket, CacheSize::default()))).collect();
+            buckets.iter().map(|bucket| (bucket.namespace, (bucket, CacheSize::default()))).collect_map();
         let mut unreachable = self.other_members();
         unreachable.retain(|member| self.contacts.is_unreachable(*member));
         let now = self.env.clock.now();
@@ -41,6 +42,6 @@ impl Cache {
                 size.bytes += (key.1.len() + value.len()) as u64;
             }
         }
-        sizes.into_values().map(|(bucket, size)| (bucket.name.clone(), size)).collect()
+        sizes.into_values().map(|(bucket, size)| (bucket.name.clone(), size)).collect_map()
     }
 }

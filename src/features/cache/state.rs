@@ -22,6 +22,7 @@ use crate::dynamo::peers::Peers;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::StorageError;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
@@ -205,7 +206,7 @@ impl Cache {
         let mut last_sweep = self.last_sweep.lock();
         if last_sweep.0 != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
             *last_sweep = (catalog.version, now);
-            let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect();
+            let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect_map();
             memory.retain(|key, entry| {
                 entry.is_worth_keeping(now) && live.get(&key.0).is_some_and(|bucket| bucket.is_owner(entry.partition))
             });

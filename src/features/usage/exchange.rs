@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::Usage;
 use super::messages::{QuotaShare, Status};
 use crate::datatypes::redis::Fullness;
 use crate::dynamo::peers::Caller;
 use crate::kv::admin::GuardRails;
 use crate::kv::usage::{BucketLimits, Limited, Quota};
+use crate::platform::env::join::join_all;
 use crate::protocol::pacing::DEMAND_LIFETIME;
 use crate::protocol::ring::Layout;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
 /// Interval at which unchanged sizes are sent again, for a node that has restarted or lost a message.
@@ -107,7 +107,7 @@ impl Usage {
                 taken_over: taken_over.map(|(owner, bytes)| (owner.to_string(), bytes.round() as u64)).collect(),
             }
         };
-        let own: BTreeMap<_, _> = limited.iter().map(|bucket| (bucket.to_string(), share(bucket))).collect();
+        let own: BTreeMap<_, _> = limited.iter().map(|bucket| (bucket.to_string(), share(bucket))).collect_map();
         // One stall of the process must not delay the next measurement.
         let took = self.node.env.clock.now().since(began);
         let usual = took.min(std::mem::replace(&mut state.last_measurement_took, took));
@@ -127,7 +127,11 @@ impl Usage {
             };
             BucketLimits { max_rate: guard_rails.max_rate, backing_rate, reached: quota(stored) }
         };
-        state.guard_rails.iter().map(|(bucket, guard_rails)| (bucket.clone(), limits(bucket, guard_rails))).collect()
+        state
+            .guard_rails
+            .iter()
+            .map(|(bucket, guard_rails)| (bucket.clone(), limits(bucket, guard_rails)))
+            .collect_map()
     }
 
     /// Sends a status without waiting, so that a slow node delays no other.

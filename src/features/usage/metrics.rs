@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Usage;
 use crate::dynamo::replica::Size;
 use crate::platform::metrics::{BucketMetrics, StoreMetrics};
+use crate::protocol::types::collect::CollectMap as _;
 
 /// Number of the busiest, the largest and the fullest buckets that take the series of others.
 const LEADERS: usize = 20;
@@ -26,7 +27,7 @@ impl Usage {
         let quota_used = self.exchange.lock().quota_used.clone();
         let stored = stores.iter().map(|(bucket, measured)| (bucket.as_str(), measured.local));
         let sizes: BTreeMap<&str, Size> =
-            stored.chain(caches.iter().map(|(name, size)| (name.as_str(), *size))).collect();
+            stored.chain(caches.iter().map(|(name, size)| (name.as_str(), *size))).collect_map();
         let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
         let mut in_use: Vec<&str> = configured.map(|(bucket, _)| bucket.as_str()).collect();
         in_use.extend(sizes.keys().copied().chain(requests.keys().map(String::as_str)));
@@ -45,7 +46,7 @@ impl Usage {
                 labels.insert(name);
             }
         }
-        let mut totals: BTreeMap<&str, Size> = labels.iter().map(|label| (*label, Size::default())).collect();
+        let mut totals: BTreeMap<&str, Size> = labels.iter().map(|label| (*label, Size::default())).collect_map();
         for (name, size) in &sizes {
             let total = totals.entry(if labels.contains(name) { name } else { StoreMetrics::OTHERS }).or_default();
             total.keys += size.keys;
@@ -53,7 +54,7 @@ impl Usage {
         }
         series.retain(|label, _| labels.contains(label.as_str()));
         let quota_used: BTreeMap<&str, f64> =
-            quota_used.iter().map(|(bucket, used)| (bucket.as_str(), *used)).collect();
+            quota_used.iter().map(|(bucket, used)| (bucket.as_str(), *used)).collect_map();
         for (label, total) in &totals {
             let own = series.entry((*label).to_owned()).or_default();
             own.keys = total.keys;

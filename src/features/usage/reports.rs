@@ -6,14 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::Usage;
 use super::messages::{Query, QueryReply, Share};
 use crate::dynamo::peers::Caller;
 use crate::kv::usage::{BucketStatistics, Dimension, HotEntry, HotLists, HotRow, HotView, UsageReports, WINDOW};
 use crate::kv::wire::to_base64;
 use crate::platform::env::BoxFuture;
+use crate::platform::env::join::join_all;
 use crate::platform::metrics::RequestTotals;
 use crate::protocol::types::Bucket;
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -12,6 +11,7 @@ use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
 use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::bugs;
+use crate::platform::env::join::join_all;
 use crate::protocol::types::{Bucket, StoreId};
 
 /// Time for which a member holds a poll if it has no change.

@@ -9,6 +9,7 @@ use super::BucketRules;
 use crate::protocol::quorum::overlap::overlaps;
 use crate::protocol::ring::{Chain, Layout};
 use crate::protocol::types::Bucket;
+use crate::protocol::types::collect::CollectMap as _;
 
 /// The replicas that a bucket really has. It cannot be set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +42,7 @@ pub enum Overlap {
 
 fn replicas_in(layout: &Layout, bucket: &Bucket) -> BTreeMap<String, u8> {
     let (settings, tables) = (layout.settings(bucket), layout.spec().regions.iter());
-    tables.map(|table| (table.region.clone(), settings.n_in(&table.region).min(table.width))).collect()
+    tables.map(|table| (table.region.clone(), settings.n_in(&table.region).min(table.width))).collect_map()
 }
 
 impl Placement {

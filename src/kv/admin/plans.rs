@@ -17,6 +17,7 @@ use crate::protocol::ring::operations::{
     self, BucketChange, Changes, Consent, Labels, MemberTransition, Plan, PlanError, PlanInputs, Replace, Risks,
 };
 use crate::protocol::ring::{ChainView, Layout, LayoutHash};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::escape;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -124,7 +125,7 @@ pub fn plan_view(plan: &Plan) -> PlanView {
     let count = |n: usize| n as u64;
     let report = &plan.report;
     let names: BTreeMap<StoreId, &str> =
-        report.members.iter().map(|row| (row.member.store, row.member.name.as_str())).collect();
+        report.members.iter().map(|row| (row.member.store, row.member.name.as_str())).collect_map();
     let name = |store: StoreId| names.get(&store).copied().unwrap_or_default().to_owned();
     let members = report.members.iter().map(|row| PlannedMember {
         name: row.member.name.clone(),

@@ -10,6 +10,7 @@ use crate::kv::{
     Change, ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, ErrorReason, LIST_BYTES, ListCursor, ReadOptions,
 };
 use crate::platform::env::Env;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Bucket, ObjectId};
 
 #[derive(Debug, Default)]
@@ -99,7 +100,7 @@ impl MockKv {
         }
         let in_scope = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
         let due = state.log.latest.iter().filter(|(id, sequence)| **sequence > position.after && in_scope(id));
-        let mut due: BTreeMap<u64, ObjectId> = due.map(|(id, sequence)| (*sequence, id.clone())).collect();
+        let mut due: BTreeMap<u64, ObjectId> = due.map(|(id, sequence)| (*sequence, id.clone())).collect_map();
         let (mut changes, mut bytes) = (Vec::new(), 0);
         while changes.len() < options.limit
             && bytes < LIST_BYTES

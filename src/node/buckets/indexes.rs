@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use prost::Message;
 
 use super::changes::bucket_error;
@@ -17,6 +16,7 @@ use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexSpec,
 use crate::node::Node;
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::BoxFuture;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::index::check_name;
 use crate::protocol::ring::{Index, Layout, Release};

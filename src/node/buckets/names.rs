@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::Replica;
 use crate::node::state::NodeState;
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::bucket_names::{BucketNamesReply, BucketNamesRequest};
 use crate::protocol::ring::{Layout, Member};
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use crate::dynamo::cluster::{MAX_STRANDED_BUCKETS, NodeContext};
 use crate::dynamo::replica::{Replica, StrandedKeys};
@@ -13,6 +12,7 @@ use crate::kv::admin::plans::quoted;
 use crate::kv::wire::{KeyDocument, PageDocument, from_base64, to_base64};
 use crate::kv::{ETag, Error, ErrorCode, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport, expired, views};
 use crate::node::state::NodeState;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::causality::{MergeRules, Object, decode_object};
 use crate::protocol::ring::{Layout, Member};

@@ -7,6 +7,7 @@ use crate::kv::admin::{Addresses, MemberView};
 use crate::kv::date;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::{Layout, Member};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{PartitionId, Wall};
 
 impl Inspector {
@@ -29,7 +30,7 @@ impl Inspector {
             Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_add(1)?))
         };
         let known = |member: &Member| self.gossiper.admin_address_of(member.node).or_else(|| address(member));
-        layout.members().iter().filter_map(|member| Some((member.name.clone(), known(member)?))).collect()
+        layout.members().iter().filter_map(|member| Some((member.name.clone(), known(member)?))).collect_map()
     }
 
     /// Returns the name of each degraded member, with the cause.

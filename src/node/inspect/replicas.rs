@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::inspector::Inspector;
 use crate::dynamo::replica::Place;
 use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;
 use crate::kv::{Error, ErrorCode, SiblingView, views};
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
 use crate::protocol::causality::decode_object;
 use crate::protocol::ring::{Layout, Member};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::inspector::Inspector;
 use crate::kv::admin::{
     FaultView, HealthWarning, LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts, StalenessView,
 };
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::ring::Member;
 

@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 
 use super::drain;
@@ -14,6 +13,7 @@ use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::platform::env::join::join_all;
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;

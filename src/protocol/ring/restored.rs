@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::trailer::Trailer;
 use super::{Chain, ChainError, Layout, LayoutHash, LayoutSpec, Member};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{ClusterId, StoreId};
 
 pub use crate::protocol::ring::compat::restored_aliases::*;
@@ -73,7 +74,7 @@ pub fn restored(
     };
     let cluster = ClusterId::from_bits(id(b"cluster") & !MARK_MASK | MARK);
     let stores: BTreeMap<StoreId, StoreId> =
-        members.iter().map(|member| (member.store, StoreId::from_bits(id(member.store.as_bytes())))).collect();
+        members.iter().map(|member| (member.store, StoreId::from_bits(id(member.store.as_bytes())))).collect_map();
     members.iter_mut().for_each(|member| member.store = stores[&member.store]);
     // Create two layouts with the same members: a history needs the newest layout's parent, and this makes all members
     // voters.

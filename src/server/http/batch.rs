@@ -30,6 +30,7 @@ use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
 use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, SiblingView, Update, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::json::{MAX_VALUES, count_values};
 use crate::protocol::types::parse::excerpt;
 use crate::protocol::types::secret::without_bom;
@@ -154,7 +155,7 @@ impl Fields {
     fn update(&self, is_denied: bool) -> serde_json::Result<Option<Update>> {
         let has = |name| self.others.get(name).is_some_and(|value| !value.is_null());
         let is_patch = self.others.get("op").is_some_and(|op| op == "patch");
-        let mut parts: BTreeMap<_, _> = self.update.iter().collect();
+        let mut parts: BTreeMap<_, _> = self.update.iter().collect_map();
         parts.retain(|name, json| json.get() != "null" || is_patch && *name == "increment");
         if parts.is_empty() && !(is_patch && (has("ttl") || has("expires_at"))) {
             return Ok(None);

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_client, admin_urls};
 use crate::cli::support::output::note;
 use crate::kv::admin::Status;
+use crate::platform::env::join::join_all;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
-
 use super::finding::{Finding, Verdict};
 use super::security::{self, MemberSecurity};
 use crate::cli::support::args::{AdminArgs, ConnectionArgs};
@@ -13,6 +11,7 @@ use crate::kv::admin::Status;
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Offset from the median clock, in seconds, above which a clock counts as unsynchronized. NTP achieves a few

@@ -30,7 +30,9 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
     let first_line = start.lines().next().unwrap_or_default();
     // The export of an empty bucket is empty.
     let may_be_export = start.is_empty() || start.contains("\"siblings\"") || first_line == INCOMPLETE_MARKER;
-    let is_export = || serde_json::from_str::<ExportedKey>(first_line).is_ok_and(|line| Row::from_export(line).is_ok());
+    let is_export = || {
+        serde_json::from_slice::<ExportedKey>(first_line.as_bytes()).is_ok_and(|line| Row::from_export(line).is_ok())
+    };
     let format = match (&args.rows, args.header_line) {
         (Some(_), _) => FileFormat::Json,
         (_, Some(_)) => FileFormat::Csv,

@@ -7,6 +7,7 @@ use comfy_table::Cell;
 use crate::cli::support::output::{OutputStyle, format_timestamp, size, state_cell, table};
 use crate::kv::admin::RingView;
 use crate::kv::admin::layouts::{LayoutSummary, LayoutView, OperationView, PlanView, TrackerView, WaitView};
+use crate::protocol::types::collect::CollectMap as _;
 
 /// Number of hex digits shown of a layout hash.
 const HASH_DIGITS: usize = 12;
@@ -192,7 +193,8 @@ pub(in crate::cli) fn ring(ring: &RingView, wide: bool, paint: OutputStyle) -> S
             if ring.older.is_empty() { &["PARTITION", "OWNERS"] } else { &["PARTITION", "OWNERS", "OLDER LAYOUTS"] };
         return text + &table(header, rows.collect(), paint);
     }
-    let mut owned: BTreeMap<&str, (usize, usize)> = ring.members.iter().map(|name| (name.as_str(), (0, 0))).collect();
+    let mut owned: BTreeMap<&str, (usize, usize)> =
+        ring.members.iter().map(|name| (name.as_str(), (0, 0))).collect_map();
     for index in &ring.partitions {
         for (position, owner) in index.owners.iter().enumerate() {
             let counts = owned.entry(owner).or_default();

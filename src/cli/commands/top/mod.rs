@@ -8,7 +8,6 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
 
@@ -17,6 +16,7 @@ use crate::cli::support::connect::{admin_client, target_clients};
 use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{Exit, Failure};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use rates::{Sample, cluster_stats};
 use screen::{View, draw};
 

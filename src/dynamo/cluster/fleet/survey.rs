@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::wire::Answer;
 use super::{Fleet, Inner};
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
 use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::Bug;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::fleet::{FleetReply, QueryFleet};
 use crate::protocol::ring::Member;
 use crate::protocol::ring::fleet::History;
 use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, has_majority};
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Mono, StoreId};
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -111,7 +111,7 @@ impl Fleet {
         addresses.remove(&node.peers.hello().peer_address);
         let probes: Vec<_> = addresses.iter().map(|address| self.probe(address)).collect();
         let results: BTreeMap<&str, Probed> =
-            addresses.iter().map(String::as_str).zip(join_all(probes).await).collect();
+            addresses.iter().map(String::as_str).zip(join_all(probes).await).collect_map();
         self.record(&snapshot, history, &results, began);
         let reports = results.values().filter_map(|probed| match probed {
             Probed::Answered(answer) => Some(&answer.report),

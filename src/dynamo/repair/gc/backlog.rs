@@ -7,6 +7,7 @@ use tracing::debug;
 
 use super::{GcBacklog, Inner, Reaper, gc_coordinator};
 use crate::dynamo::repair::pacer::Priority;
+use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Bucket, PartitionId, Wall};
 
 /// Delay before continuing the count of a partition whose index could not be read.
@@ -34,7 +35,7 @@ impl Reaper {
             let backlog = GcBacklog { deletions, ripe: count.ripe.max(scan.ripe).min(deletions), ..scan };
             (backlog != GcBacklog::default()).then_some((partition, backlog))
         };
-        layout.grid().partitions().filter_map(current).collect()
+        layout.grid().partitions().filter_map(current).collect_map()
     }
 
     /// Runs the scans that the census needs: of the tombstones after a start, and of all keys after an upgrade or damage.

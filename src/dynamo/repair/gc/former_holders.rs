@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use prost::Message;
 use tracing::debug;
 
@@ -15,6 +14,7 @@ use super::{GcBlockingNode, GcError, RPC_TIMEOUT, Reaper};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
+use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::holders::{QueryFormerHolders, WireFormerHolders};

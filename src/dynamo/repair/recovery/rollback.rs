@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tracing::error;
 
 use super::{PeerCopy, RPC_TIMEOUT, RecoveryWorker};
 use crate::dynamo::repair::error::RepairError;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};

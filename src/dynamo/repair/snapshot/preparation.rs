@@ -4,13 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::dynamo::replica::snapshot::MAX_PAUSE;
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::backup::{DiskCheck, HoldTransactions, PrepareSnapshot};
 use crate::protocol::ring::Member;
 use crate::protocol::types::StoreId;
