@@ -15,12 +15,15 @@ mod api_0_3_0;
 mod api_0_4_0;
 #[rustfmt::skip]
 mod api_0_5_0;
+#[rustfmt::skip]
+mod api_0_6_0;
 mod cache_upgrade;
 mod format_2_data;
 mod format_2_upgrade;
 mod format_3_data;
 mod format_3_upgrade;
 mod format_4_data;
+mod format_5_data;
 mod rolling_upgrade;
 mod stored_data;
 mod token_file;
@@ -41,6 +44,7 @@ enum Release {
     V0_3_0,
     V0_4_0,
     V0_5_0,
+    V0_6_0,
 }
 
 impl Release {
@@ -51,6 +55,7 @@ impl Release {
             Self::V0_3_0 => "0.3.0",
             Self::V0_4_0 => "0.4.0",
             Self::V0_5_0 => "0.5.0",
+            Self::V0_6_0 => "0.6.0",
         }
     }
 
@@ -71,6 +76,11 @@ impl Release {
     /// Returns whether the release has groups, excluded regions and guard rails.
     fn has_format_4(self) -> bool {
         self >= Self::V0_5_0
+    }
+
+    /// Returns whether the release has secondary indexes and zstd.
+    fn has_format_5(self) -> bool {
+        self >= Self::V0_6_0
     }
 
     /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.

@@ -16,7 +16,7 @@ use crate::format_2_upgrade::Format2;
 use crate::format_3_upgrade::Format3;
 use crate::support::data::{self, for_each_concurrent};
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, enable_redis, run_cli};
+use crate::{Release, enable_redis, format_5_data, run_cli};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of writes to wait for in each state of the cluster.
@@ -105,6 +105,12 @@ async fn rolling_upgrade_from_0_4_0_fails_no_transaction_and_no_backup() {
 #[ignore = "needs the released binary: scripts/test-upgrade"]
 async fn rolling_upgrade_from_0_5_0_fails_no_request() {
     upgrade_from(Release::V0_5_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_6_0_fails_no_request_and_no_query() {
+    upgrade_from(Release::V0_6_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,7 +251,13 @@ async fn upgrade_from(release: Release) {
     let mut format_2 = if release.has_format_2() { Some(Format2::create(&servers[0]).await) } else { None };
     let mut format_3 = release.has_format_3().then(|| Format3::create(&servers[0], root.path()));
     let mut caches = release.has_caches_and_token_files().then(|| Caches::create(&servers[0]));
+    if release.has_format_5() {
+        format_5_data::write(&servers[0]).await;
+    }
     let mut check_buckets = async |servers: &[Server], stage: String| {
+        if release.has_format_5() {
+            format_5_data::assert_indexes(servers).await;
+        }
         if let Some(caches) = &mut caches {
             caches.check(servers, &stage).await;
         }

@@ -3,7 +3,8 @@
 //! A fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
 //! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
 //! also has cache buckets and a token file, from 0.3.0 on the records of [`format_2_data`], and from 0.4.0 on those of
-//! [`format_3_data`] and a backup. From 0.5.0 on, it includes the cluster of [`format_4_data`].
+//! [`format_3_data`] and a backup. That of 0.5.0 includes the cluster of [`format_4_data`]. From 0.6.0 on, a fixture has
+//! the indexes and table files of [`format_5_data`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,8 +17,8 @@ use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
 use crate::{
-    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, request, run, run_cli, send,
-    token_file,
+    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, format_5_data, request, run,
+    run_cli, send, token_file,
 };
 
 /// Each cache bucket's name and settings.
@@ -53,6 +54,7 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
         Release::V0_3_0 => [7943, 7953, 7963],
         Release::V0_4_0 => [7973, 7983, 7993],
         Release::V0_5_0 => [7944, 7954, 7964],
+        Release::V0_6_0 => [7945, 7955, 7965],
     };
     let mut servers = cluster(root);
     use_peer_ports(&mut servers, ports);
@@ -154,9 +156,17 @@ async fn data_directories_of_0_5_0_still_work() {
     open_data_directories(Release::V0_5_0).await;
 }
 
+#[tokio::test]
+async fn data_directories_indexes_and_zstd_of_0_6_0_still_work() {
+    open_data_directories(Release::V0_6_0).await;
+}
+
 async fn open_data_directories(release: Release) {
     let (root, expected) = unpack(release);
     let mut servers = cluster_on_recorded_ports(release, root.path());
+    if release.has_format_5() {
+        servers.iter().for_each(|server| format_5_data::assert_compressed(&server.directory));
+    }
     if release.has_format_3() {
         // The receipt has expired by now. While an owner is down, GC cannot remove it.
         servers[1..].iter_mut().for_each(Server::start);
@@ -188,6 +198,9 @@ async fn open_data_directories(release: Release) {
     if release.has_format_3() {
         format_3_data::assert_values(&servers).await;
         format_3_data::assert_writable(&servers).await;
+    }
+    if release.has_format_5() {
+        format_5_data::assert_indexes(&servers).await;
     }
 
     let (response, floor) = &expected["plain/siblings"];
@@ -239,6 +252,11 @@ async fn snapshot_of_0_5_0_restores_completely() {
     restore_snapshot(Release::V0_5_0).await;
 }
 
+#[tokio::test]
+async fn snapshot_of_0_6_0_restores_completely() {
+    restore_snapshot(Release::V0_6_0).await;
+}
+
 async fn restore_snapshot(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -254,6 +272,9 @@ async fn restore_snapshot(release: Release) {
     }
     if release.has_format_3() {
         format_3_data::assert_values(&servers).await;
+    }
+    if release.has_format_5() {
+        format_5_data::assert_indexes(&servers).await;
     }
 }
 
@@ -285,6 +306,11 @@ async fn backup_of_0_5_0_restores_into_a_running_cluster() {
     restore_backup(Release::V0_5_0).await;
 }
 
+#[tokio::test]
+async fn backup_of_0_6_0_restores_into_a_running_cluster() {
+    restore_backup(Release::V0_6_0).await;
+}
+
 async fn restore_backup(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -305,6 +331,9 @@ async fn restore_backup(release: Release) {
     assert_caches(&servers, root.path(), &["generation"]).await;
     format_2_data::assert_values(&servers).await;
     format_3_data::assert_values(&servers).await;
+    if release.has_format_5() {
+        format_5_data::assert_indexes(&servers).await;
+    }
 }
 
 fn sample_value(n: usize) -> Vec<u8> {
@@ -359,6 +388,12 @@ async fn write_fixture_0_5_0() {
     write_fixture(Release::V0_5_0).await;
 }
 
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.6.0"]
+async fn write_fixture_0_6_0() {
+    write_fixture(Release::V0_6_0).await;
+}
+
 async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -382,6 +417,10 @@ async fn write_fixture(release: Release) {
         format_2_data::write(&servers[0], root.path()).await;
         format_2_data::assert_values(&servers).await;
     }
+    if release.has_format_5() {
+        format_5_data::write(&servers[0]).await;
+        format_5_data::compress(&servers);
+    }
     if release.has_format_3() {
         format_3_data::write(&servers[0], root.path()).await;
         format_3_data::assert_values(&servers).await;
@@ -399,7 +438,7 @@ async fn write_fixture(release: Release) {
     }
     assert!(servers[1].terminate().success());
     servers[0].kill();
-    if release.has_format_4() {
+    if release == Release::V0_5_0 {
         format_4_data::write(release, root.path()).await;
     }
 
