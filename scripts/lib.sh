@@ -2,8 +2,8 @@
 # Shared functions, sourced by the other scripts. Each script uses `set -euo pipefail` and prints its header comment for
 # --help.
 #
-# Except for packaging, scripts use the release profile and a target directory outside the checkout, so dependencies are
-# built once for every clone and CI. See docs/decisions/0004-one-profile-one-target-directory.md.
+# Scripts use a target directory outside the checkout, so dependencies are built once for every clone and CI. See
+# docs/decisions/0004-build-profiles.md.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$ROOT" || exit 1
@@ -12,8 +12,12 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${QUORATE_TARGET_DIR:-${XDG_CACHE_H
 # Programs that the scripts fetch or build for their own use.
 TOOLS="$CARGO_TARGET_DIR/tools"
 export PATH="$PATH:$TOOLS"
+# The link to the binary of scripts/demo or scripts/build. It has the same path for every choice of RocksDB.
+BINARY_LINK="$CARGO_TARGET_DIR/bin/quorate"
 # The Cargo features that the selected build adds to the default ones.
 BUILD_FEATURES=''
+# The Cargo profile that `prepare` has selected.
+PROFILE=release
 
 # Diagnostics go to stderr, leaving stdout for results.
 say() { printf '%s\n' "$*" >&2; }
@@ -260,18 +264,24 @@ use_prebuilt_rocksdb() {
 # Links the RocksDB that scripts/build-rocksdb compiles, also in a target directory of its own. Fails if that build does.
 use_unity_rocksdb() {
   if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
-  local directory
-  directory=$("$ROOT/scripts/build-rocksdb") || return
+  local directory options=()
+  if [ "$PROFILE" = dev ]; then options=(--unoptimised); fi
+  directory=$("$ROOT/scripts/build-rocksdb" ${options[@]+"${options[@]}"}) || return
   export ROCKSDB_LIB_DIR=$directory ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$CARGO_TARGET_DIR/unity"
 }
 
-# Checks whether cargo has compiled RocksDB in the profile $1.
-bundled_rocksdb_here() { compgen -G "$CARGO_TARGET_DIR/$1/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null; }
+# Prints the subdirectory in which cargo puts the selected profile.
+profile_directory() { echo "${PROFILE/dev/debug}"; }
+
+# Checks whether cargo has compiled RocksDB in the selected profile.
+bundled_rocksdb_here() {
+  compgen -G "$CARGO_TARGET_DIR/$(profile_directory)/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null
+}
 
 # Chooses the RocksDB that is ready soonest.
 use_default_rocksdb() {
   if use_prebuilt_rocksdb; then return; fi
-  if [ ! -d "$CARGO_TARGET_DIR/unity" ] && bundled_rocksdb_here release; then return; fi
+  if [ ! -d "$CARGO_TARGET_DIR/unity" ] && bundled_rocksdb_here; then return; fi
   use_unity_rocksdb || say "note: cargo will compile RocksDB instead"
 }
 
@@ -285,12 +295,11 @@ choose_rocksdb() {
   esac
 }
 
-# Warns about the long first build. $1: profile (default: release).
-# shellcheck disable=SC2120
+# Warns about the long first build.
 announce_build() {
   if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
-  if ! bundled_rocksdb_here "${1:-release}"; then
-    say "the first build compiles RocksDB, which takes about half an hour on two cores; later runs reuse"
+  if ! bundled_rocksdb_here; then
+    say "the first build compiles RocksDB, which takes up to half an hour on two cores; later runs reuse"
     say "  $CARGO_TARGET_DIR   (QUORATE_TARGET_DIR chooses another place)"
     if [ -z "${QUORATE_ROCKSDB:-}" ] && ! have micromamba && ! have mamba && ! have conda; then
       say "with micromamba, mamba or conda installed, this script downloads RocksDB instead"
@@ -303,7 +312,7 @@ announce_build() {
 take_over_target() {
   local owner="$CARGO_TARGET_DIR/checkout" profile
   if [ "$(cat "$owner" 2>/dev/null || true)" = "$ROOT" ]; then return; fi
-  for profile in release dist; do
+  for profile in debug release dist; do
     # `cargo clean --package` would also remove the dependencies that are named like a test target, such as `http`.
     rm -rf "$CARGO_TARGET_DIR/$profile"/.fingerprint/quorate-*
   done
@@ -311,16 +320,89 @@ take_over_target() {
   printf '%s\n' "$ROOT" >"$owner"
 }
 
-# Sets up the toolchain and target directory. Call it before compiling.
+# Prints the megabytes that a control group's limit leaves, if it has one. The kernel can reclaim its file cache.
+# $1: the group's directory.
+cgroup_memory() {
+  local limit
+  limit=$(cat "$1/memory.max" "$1/memory.limit_in_bytes" 2>/dev/null || true)
+  [[ $limit =~ ^[0-9]+$ ]] || return 0
+  awk -v limit="$limit" '$1 == "anon" || $1 == "total_rss" { used = $2 } END { printf "%.0f\n", (limit - used) / 1e6 }' \
+    <(cat "$1/memory.stat" 2>/dev/null)
+}
+
+# Prints the megabytes of memory that a build may use. Swap does not count.
+available_memory() {
+  if [ -n "${QUORATE_BUILD_MEMORY_MB:-}" ]; then
+    [[ $QUORATE_BUILD_MEMORY_MB =~ ^[1-9][0-9]{0,8}$ ]] ||
+      die "QUORATE_BUILD_MEMORY_MB must be a number of megabytes, not $QUORATE_BUILD_MEMORY_MB"
+    echo "$QUORATE_BUILD_MEMORY_MB"
+  elif [ -r /proc/meminfo ]; then
+    local controller group
+    {
+      awk '$1 == "MemAvailable:" { printf "%.0f\n", $2 * 1024 / 1e6 }' /proc/meminfo
+      # The limits of all enclosing groups apply.
+      while IFS=: read -r _ controller group; do
+        case $controller in '' | memory) ;; *) continue ;; esac
+        while cgroup_memory "/sys/fs/cgroup/$controller$group" && [ -n "$group" ]; do group=${group%/*}; done
+      done < <(cat /proc/self/cgroup 2>/dev/null)
+    } | sort -n | sed -n 1p
+  else
+    echo $(($(sysctl -n hw.memsize 2>/dev/null || sysctl -n hw.physmem) / 1000000))
+  fi
+}
+
+core_count() { nproc 2>/dev/null || getconf _NPROCESSORS_ONLN; }
+
+# Prints the number of compiler jobs that fit in the available memory, up to CARGO_BUILD_JOBS or one for each core.
+# Fails if none fits. $1: megabytes for the first job. $2: megabytes for each further one.
+job_count() {
+  local memory jobs=${CARGO_BUILD_JOBS:-} limit
+  memory=$(available_memory) || return
+  [ "$memory" -ge "$1" ] || die "this build needs $1 MB of memory, and $memory MB are available. Free some, or use a \
+larger machine. To try anyway, for example with swap, set QUORATE_BUILD_MEMORY_MB=$1"
+  # Cargo subtracts a negative number from the cores.
+  if [[ $jobs =~ ^-[1-9][0-9]*$ ]]; then jobs=$(($(core_count) + jobs > 0 ? $(core_count) + jobs : 1)); fi
+  [[ $jobs =~ ^[1-9][0-9]*$ ]] || jobs=$(core_count)
+  limit=$((1 + (memory - $1) / $2))
+  echo $((limit < jobs ? limit : jobs))
+}
+
+# Selects the Cargo profile of the build $1, and limits cargo's jobs to the memory. Ends the script if it cannot be enough.
+select_build() {
+  case $1 in
+    dev) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4200 300) ;;
+    release | dist) PROFILE=$1 CARGO_BUILD_JOBS=$(job_count 5200 600) ;;
+    # A second job can compile the unit tests beside the library.
+    tests) PROFILE=release CARGO_BUILD_JOBS=$(job_count 5500 5000) ;;
+    checks) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4200 4000) ;;
+  esac || exit
+  export CARGO_BUILD_JOBS
+}
+
+# Speeds up the compiler, whose allocator is jemalloc. Tests that measure memory must not inherit this.
+use_huge_pages() {
+  if [ -d /sys/kernel/mm/transparent_hugepage ]; then export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}; fi
+}
+
+# Sets up the toolchain and target directory. Call it before compiling. $1: dev, release, dist, tests or checks.
 prepare() {
   need_rust
+  select_build "$1"
   keep_rustflags
-  # The four codegen units of Cargo.toml would leave the other cores idle.
-  if [ "$(getconf _NPROCESSORS_ONLN)" -gt 4 ]; then export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16; fi
   need_native
   mkdir -p "$CARGO_TARGET_DIR" || die "cannot write to $CARGO_TARGET_DIR; set QUORATE_TARGET_DIR to a place that can be written"
   choose_rocksdb
   take_over_target
+  announce_build
+}
+
+# Like `prepare`, for clippy and rustdoc. They link nothing, so any directory will do for RocksDB. Their own target
+# directory lets them run beside the tests.
+prepare_checks() {
+  export ROCKSDB_LIB_DIR=/ QUORATE_ROCKSDB='' CARGO_TARGET_DIR="$CARGO_TARGET_DIR/check"
+  prepare checks
+  use_incremental_build
+  use_huge_pages
 }
 
 # Keeps the compiler's state for the next edit. That slows a first build, and CI has no next one.
@@ -333,7 +415,7 @@ use_output_directory() {
 }
 
 # Selects the optimised build that benchmarks and full test runs share. It is incremental and has the feature `unstable`,
-# which the tests need. In CI or with CARGO_INCREMENTAL=0, selects the ordinary build, which the demo also uses.
+# which the tests need. In CI or with CARGO_INCREMENTAL=0, selects the ordinary build, as scripts/build does.
 use_optimised_build() {
   use_incremental_build
   use_output_directory optimised
@@ -350,26 +432,53 @@ use_test_build() {
   use_incremental_build
   use_output_directory quick
   export RUSTC_WORKSPACE_WRAPPER="$ROOT/scripts/rustc-for-tests"
-  # Unoptimised async tests have large stack frames.
-  export RUST_MIN_STACK=$((32 << 20))
 }
 
 # CI must not change Cargo.lock; local builds may.
 locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 
-# Builds the binary with the same dependency features as the tests, so that they share one build. Adding an example
-# makes cargo enable the features of the dev-dependencies.
+# Builds the binary in the selected profile.
 build_quorate() {
+  local targets=(--bin quorate)
+  # An example makes cargo enable the features of the dev-dependencies, so the tests can reuse the dependencies.
+  if [ "$PROFILE" = release ]; then targets+=(--example placement); fi
   start_progress echo "building; the crate quorate comes last and takes longest"
   # shellcheck disable=SC2046
-  cargo build --release $(locked) --features "$BUILD_FEATURES" --bin quorate --example placement >&2
+  cargo build --profile "$PROFILE" $(locked) --features "$BUILD_FEATURES" "${targets[@]}" >&2
   stop_progress
+}
+
+# Prints a checksum of everything from which the binary is built.
+source_checksum() {
+  {
+    echo "${QUORATE_ROCKSDB:-}"
+    find Cargo.toml Cargo.lock build.rs .cargo config console data src -type f ! -name '.*' ! -name '*~' -exec cksum {} + |
+      LC_ALL=C sort
+  } | cksum
+}
+
+# Points BINARY_LINK at the binary of the profile $1, and fails unless that binary was built from the current sources.
+link_if_current() {
+  [ -x "$BINARY_LINK-$1" ] && [ "$(cat "$BINARY_LINK-$1.sources" 2>/dev/null)" = "$(source_checksum)" ] &&
+    "$BINARY_LINK-$1" version >/dev/null 2>&1 && ln -sf "quorate-$1" "$BINARY_LINK"
+}
+
+# Builds the binary in the profile $1, and points BINARY_LINK at it.
+build_and_link() {
+  local sources
+  sources=$(source_checksum)
+  prepare "$1"
+  build_quorate
+  mkdir -p "$(dirname "$BINARY_LINK")"
+  # A symbolic link would follow later builds of other sources.
+  install "$CARGO_TARGET_DIR/$(profile_directory)/quorate" "$BINARY_LINK-$1"
+  echo "$sources" >"$BINARY_LINK-$1.sources"
+  ln -sf "quorate-$1" "$BINARY_LINK"
 }
 
 # Builds the binary of use_optimised_build, and sets `quorate` to its path.
 build_optimised_quorate() {
-  prepare
-  announce_build
+  prepare release
   use_optimised_build
   build_quorate
   # shellcheck disable=SC2034
@@ -377,7 +486,7 @@ build_optimised_quorate() {
 }
 
 # shellcheck disable=SC2034
-RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0'
+RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0'
 
 # Prints the commit of the release $1, or fails if there is no such release.
 commit_of() {
@@ -387,6 +496,7 @@ commit_of() {
     0.3.0) echo b9de4c8 ;;
     0.4.0) echo 4f9c1fb2 ;;
     0.5.0) echo d105d50b ;;
+    0.6.0) echo a5b24911 ;;
     *) return 1 ;;
   esac
 }
@@ -410,43 +520,7 @@ need_released_binary() {
     # Unchanged dependencies are reused. This checkout has a later version, so cargo keeps its builds apart.
     # Benchmarks compare a release with the ordinary build, so it gets the same settings.
     CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$sources/target CARGO_INCREMENTAL=0 \
-      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CARGO_PROFILE_RELEASE_CODEGEN_UNITS:-4} build_quorate
+      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 PROFILE=release build_quorate
     cp target/release/quorate "$QUORATE_RELEASES/quorate-$1"
   )
-}
-
-# -- Read-only checks shared by scripts/test and scripts/check --
-
-check_scripts() {
-  local file
-  for file in .ci/run scripts/*; do bash -n "$file"; done
-  if have shellcheck; then
-    shellcheck --external-sources .ci/run scripts/*
-  else
-    say "shellcheck is not installed: only the syntax was checked"
-  fi
-}
-
-check_format() {
-  need_component fmt rustfmt
-  cargo fmt --check
-}
-
-run_clippy() {
-  need_component clippy clippy
-  # shellcheck disable=SC2046
-  cargo clippy --release $(locked) "$@" -- -D warnings
-}
-
-lint_all_features() { run_clippy --features unstable --all-targets; }
-
-check_lints() {
-  lint_all_features
-  # Also lint the pure-Rust, in-memory library, and in a full run its tests.
-  run_clippy --no-default-features ${QUORATE_FULL:+--all-targets}
-}
-
-check_docs() {
-  # shellcheck disable=SC2046
-  RUSTDOCFLAGS="-D warnings" cargo doc --release $(locked) --no-deps
 }

@@ -10,7 +10,6 @@ use crate::tools::output_text;
 /// Replaces the functions that need a toolchain. The empty `seq` skips the check for ports, of which none is used.
 const STAND_INS: &str = r#"
 prepare() { :; }
-announce_build() { :; }
 seq() { :; }
 rustc() { echo "$ROOT/src"; }
 cargo() { echo "flag:${PROFILE_FLAG%%=*}" >>steps; }

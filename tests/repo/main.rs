@@ -5,6 +5,7 @@
 mod book;
 #[cfg(feature = "cli")]
 mod build_dist;
+mod build_memory;
 mod checks;
 mod determinism;
 mod layering;
