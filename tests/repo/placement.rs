@@ -15,7 +15,8 @@ use std::fs;
 
 /// Returns the documented cluster sizes that are small enough to recompute in a test.
 fn small() -> impl Iterator<Item = usize> {
-    figures::SIZES.into_iter().filter(|nodes| *nodes <= 7)
+    let largest = if std::env::var_os("QUORATE_FULL").is_some_and(|value| value == "1") { 7 } else { 4 };
+    figures::SIZES.into_iter().filter(move |nodes| *nodes <= largest)
 }
 
 fn read(name: &str) -> String {

@@ -78,6 +78,8 @@ async fn transfer_and_resync_resume() {
     let (joiner, kills) = kill_after_each_step(Machine::joining(&source), |joiner| joiner.keys() == 2500).await;
     assert!(kills >= 3, "{kills}");
     assert_eq!(joiner.audit(), source.audit());
+    // A further layout makes the joiner a voter, and any layout change restarts a resync.
+    joiner.node.wait_until_ready().await.unwrap();
     embedded::wait_for_one_layout(&[source.node.clone(), joiner.node.clone()]).await;
 
     // Ten pages, of which the joiner merges nine before it is killed.

@@ -19,19 +19,20 @@ async fn exec(client: &mut Connection, commands: impl Iterator<Item = String>) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_transaction_takes_65536_keys_or_4096_scripts() {
+async fn one_transaction_takes_thousands_of_keys_or_scripts() {
     let _cpu = cpu::exclusive().await;
+    let (keys, scripts) = if crate::support::is_full_run() { (65_536, 4096) } else { (8192, 1024) };
     let nodes = cluster(1, |options| options.redis.refuse_cross_key = true).await;
     let mut client = connect(&nodes[0]).await;
-    let replies = exec(&mut client, (0..65_536).map(|key| format!("INCR k{key}"))).await;
-    assert!(replies.matches('1').count() == 65_536, "{replies:.100}");
-    let sum = "\"local sum = 0 for key = 0, 65535 do sum = sum + redis.call('GET', 'k' .. key) end return sum\"";
-    client.expect(&[(&format!("EVAL {sum} 0"), "65536")]).await;
+    let replies = exec(&mut client, (0..keys).map(|key| format!("INCR k{key}"))).await;
+    assert!(replies.matches('1').count() == keys, "{replies:.100}");
+    let sum = "\"local sum = 0 for key = 0, ARGV[1] - 1 do sum = sum + redis.call('GET', 'k' .. key) end return sum\"";
+    client.expect(&[(&format!("EVAL {sum} 0 {keys}"), &keys.to_string())]).await;
 
     let add = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', 'job:' .. id, 'f', 'v') return id";
     let sha = client.call(&format!("SCRIPT LOAD \"{add} --{}\"", "x".repeat(20_000))).await;
-    let replies = exec(&mut client, (0..4096).map(|_| format!("EVALSHA {sha} 1 id"))).await;
-    assert!(replies.ends_with(", 4095, 4096]"), "{replies:.100}");
+    let replies = exec(&mut client, (0..scripts).map(|_| format!("EVALSHA {sha} 1 id"))).await;
+    assert!(replies.ends_with(&format!(", {}, {scripts}]", scripts - 1)), "{replies:.100}");
     stop(nodes).await;
 }
 

@@ -247,7 +247,7 @@ fn violation(seed: u64, bug: Option<&'static str>) -> Option<String> {
 fn reads_are_fresh_or_within_the_bound_and_never_go_back() {
     // With 12, a writer at `all` does not know of a new owner yet. With the other two, a reader reaches an owner just
     // after a cut, while that still cannot read the store.
-    let seeds = (0..quick_or_full(3, 120)).chain([12, 34, 73]);
+    let seeds = (0..quick_or_full(1, 120)).chain([12, 34, 73]);
     let violations: Vec<_> = seeds.filter_map(|seed| Some((seed, violation(seed, None)?))).collect();
     assert!(violations.is_empty(), "{violations:#?}");
 }

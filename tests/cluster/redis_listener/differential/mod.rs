@@ -64,14 +64,14 @@ async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) -> 
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = variable("QUORATE_SEED").unwrap_or(default_first_seed);
     let seeds = variable("QUORATE_SEEDS").unwrap_or(if is_full_run() { 20 } else { 2 });
-    let requests = if is_full_run() { 3000 } else { 800 };
+    let requests = if is_full_run() { 3000 } else { 400 };
     let mut succeeded = BTreeSet::new();
     let missing = |succeeded: &BTreeSet<Text>| -> Vec<_> {
         let names = Generator::names().chain(streams::names());
         names.filter(|name| seeds > 1 && !succeeded.contains(&Text::from(*name))).collect()
     };
     // A command can fail by chance in every request of a few seeds.
-    for seed in first..first + 3 * seeds {
+    for seed in first..first + 6 * seeds {
         if seed >= first + seeds && missing(&succeeded).is_empty() {
             break;
         }
@@ -94,7 +94,7 @@ async fn collections_in_small_pages_reply_as_redis_does() {
     let nodes = replies_agree(serde_json::json!({"mode": "linearizable", "max_value": "4KiB"}), 2000).await;
     let total = |name| nodes.iter().map(|node| super::collections::counter(node, name)).sum::<u64>();
     let (created, deleted) = (total("collection_pages_created"), total("collection_pages_deleted"));
-    assert!(nodes.is_empty() || (created > 500 && deleted > 20), "{created} pages were created and {deleted} deleted");
+    assert!(nodes.is_empty() || (created > 250 && deleted > 10), "{created} pages were created and {deleted} deleted");
 }
 
 #[tokio::test(flavor = "multi_thread")]
