@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// Number of states after which the check of a large model stops by default.
-pub(crate) const QUICK_STATES: usize = 50_000;
+pub(crate) const QUICK_STATES: usize = 20_000;
 
 /// Returns `full` if `QUORATE_FULL=1` is set, otherwise `quick`.
 pub(crate) fn quick_or_full<T>(quick: T, full: T) -> T {

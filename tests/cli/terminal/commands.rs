@@ -408,9 +408,9 @@ impl Pages {
     }
 }
 
-#[test]
-fn command_output_matches_snapshots() {
-    let _cpu = crate::support::cpu::exclusive_blocking();
+/// Runs all cases on a new cluster. Returns `None` if the kill of n3 interrupted a heartbeat, because a node keeps
+/// reporting its first reason, and the snapshots show that of a refused connection.
+fn capture_all() -> Option<Pages> {
     let (_dev, base) = Process::dev();
     let (cluster, mut pages) = (TestCluster::new(base), Pages::default());
     // Most of these wait for a timeout, so run them in parallel.
@@ -424,7 +424,21 @@ fn command_output_matches_snapshots() {
     cluster.wait_for_stable_layout();
     cluster.run("fault kill n3");
     cluster.until("members", |members| members.lines().any(|line| line.starts_with("n3 ") && line.contains("down")));
+    for port in [base, base + 10] {
+        let status = format!("status -o json --endpoint http://127.0.0.1:{port}");
+        cluster.until(&status, |status| status.contains("member_down"));
+        if !stdout(&cluster.run(&status)).contains("Connection refused") {
+            return None;
+        }
+    }
     pages.add_all(&cluster, NODE_DOWN);
+    Some(pages)
+}
+
+#[test]
+fn command_output_matches_snapshots() {
+    let _cpu = crate::support::cpu::exclusive_blocking();
+    let pages = (0..3).find_map(|_| capture_all()).expect("the other nodes report a refused connection to n3");
     let differences: Vec<String> =
         pages.texts.iter().filter_map(|(name, texts)| compare_snapshot(name, &texts.join("\n\n"))).collect();
     assert!(pages.problems.is_empty(), "{}", pages.problems.join("\n"));

@@ -26,6 +26,9 @@ async fn survivor_of_a_pair(root: &Path, settings: &[(&str, &str)]) -> Member {
 
 async fn assert_stores_reopen(survivor: &Member) {
     survivor.wait_for("the warning ends", |status| !reports_loss(status)).await;
+    // Until then, a quorum still needs the dead member.
+    let client = survivor.server.client();
+    until("the layout is complete", async || client.ring().await.is_ok_and(|ring| ring.live.len() == 1)).await;
     assert_eq!(survivor.http("GET", "/v1/kv/orders/1", "").await.expect(200), "tea");
     survivor.http("PUT", "/v1/kv/orders/2", "milk").await.expect(204);
     assert_eq!(survivor.redis("GET order").await, "tea");
