@@ -3,32 +3,28 @@
 //! Few seeds run by default; `QUORATE_FULL=1` runs the full sweeps. For the random runs (test filter `no_seed`),
 //! `QUORATE_SEEDS=300` overrides the number of seeds and `QUORATE_SEED=n` sets the first. A failure prints the command
 //! that replays it.
-#![cfg(feature = "sim")]
+#![cfg(all(feature = "sim", feature = "unstable"))]
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 mod acceptor_recovery;
 mod addresses;
 mod anti_entropy;
-#[cfg(feature = "unstable")]
 mod blind_writes;
-#[cfg(feature = "unstable")]
 mod bucket_changes;
 mod buckets;
 mod cache;
 mod changes;
-#[cfg(all(feature = "unstable", feature = "redis"))]
+#[cfg(feature = "redis")]
 mod collections;
 mod context_pruning;
-#[cfg(feature = "unstable")]
 mod degraded;
-#[cfg(all(feature = "unstable", feature = "redis"))]
+#[cfg(feature = "redis")]
 mod disk_reads;
 mod dot_assignment;
 mod down_members;
 mod exclusion;
 mod expiry;
 mod failure_detector;
-#[cfg(feature = "unstable")]
 mod fleet;
 mod forced_layout;
 mod gc;
@@ -39,10 +35,8 @@ mod handoffs;
 mod healthy;
 mod hedging;
 mod hints;
-#[cfg(feature = "unstable")]
 mod indexes;
 mod injected_bugs;
-#[cfg(feature = "unstable")]
 mod intercept;
 mod large_cluster;
 mod layout_bugs;
@@ -51,7 +45,6 @@ mod layouts;
 mod linearizable;
 mod link_faults;
 mod lists;
-#[cfg(feature = "unstable")]
 mod lww_expiry;
 mod maintenance;
 mod mergeable;
@@ -62,7 +55,6 @@ mod operators;
 #[path = "../options/mod.rs"]
 mod options;
 mod pages;
-#[cfg(feature = "unstable")]
 mod product;
 mod queues;
 mod random_faults;
@@ -76,7 +68,6 @@ mod regions;
 mod relay;
 mod replica_counts;
 mod reply_rewriting;
-#[cfg(feature = "unstable")]
 mod retries;
 mod scenarios;
 mod scrub;
