@@ -103,7 +103,8 @@ impl Node {
         self.inner.reloader.reload_origin_headers()
     }
 
-    /// Rereads the certificate, key, CA and token files, as SIGHUP does for a server. An invalid file changes nothing.
+    /// Rereads the certificate, key, CA and token files, as SIGHUP does for a server. If one is invalid, only a valid
+    /// token file takes effect.
     pub fn reload_credentials(&self) -> Result<(), ConfigError> {
         self.inner.reloader.reload_credentials()
     }

@@ -167,6 +167,18 @@ impl Settings {
         next.resolve()
     }
 
+    pub(crate) fn read_admin_token(&self) -> Result<Option<AdminToken>, SettingsError> {
+        let Some(path) = &self.admin_token_file else { return Ok(None) };
+        let problem = match self.read_secret(path, "node.admin_token_file")?.trim() {
+            "" => "holds no token",
+            token if token.contains(|char: char| char.is_ascii_control() && char != '\t') => {
+                "contains a line break or control character, which HTTP headers cannot carry; a token is one line"
+            }
+            token => return Ok(Some(AdminToken::new(token))),
+        };
+        Err(self.invalid_setting("node.admin_token_file", None, format!("{} {problem}", path.display())))
+    }
+
     /// Reads the secret files, validates the settings as a whole and fills in derived values.
     pub fn resolve(mut self) -> Result<ResolvedSettings, SettingsError> {
         self.divide_memory()?;
@@ -188,25 +200,7 @@ impl Settings {
         if let Err(error) = self.options_mut().read_origin_headers() {
             return Err(self.invalid_setting(error.entry, None, error.problem));
         }
-        let admin_token = match &self.admin_token_file {
-            None => None,
-            Some(path) => match self.read_secret(path, "node.admin_token_file")?.trim() {
-                "" => {
-                    let problem = format!("{} holds no token", path.display());
-                    return Err(self.invalid_setting("node.admin_token_file", None, problem));
-                }
-                // No client could ever send such a token in an HTTP header.
-                token if token.contains(|char: char| char.is_ascii_control() && char != '\t') => {
-                    let problem = format!(
-                        "{} contains a line break or control character, which HTTP headers cannot carry; a \
-                         token is one line",
-                        path.display()
-                    );
-                    return Err(self.invalid_setting("node.admin_token_file", None, problem));
-                }
-                token => Some(AdminToken::new(token)),
-            },
-        };
+        let admin_token = self.read_admin_token()?;
         let part = |key: &str, address: &str| match host_port(address) {
             Ok((host, port)) => Ok((host.to_owned(), port)),
             Err(problem) => Err(self.invalid_setting(key, None, problem)),

@@ -1,8 +1,8 @@
 //! Configuration reload on SIGHUP.
 //!
-//! A reload is all or nothing: a configuration that `quorate config check` would reject changes nothing and logs the
-//! same error. Each setting that changed or needs a restart is logged with its old and new value. For secrets, only the
-//! count is logged.
+//! A configuration that `quorate config check` would reject logs the same error, and changes only the tokens, so that an
+//! expired certificate cannot block a revocation. Each setting that changed or needs a restart is logged with its old
+//! and new value. For secrets, only the count is logged.
 
 use tracing::{info, warn};
 
@@ -18,6 +18,9 @@ pub(crate) fn reload(args: &ServerArgs, logs: &Logs, running: &mut RunningNode) 
     match apply_reloadable(args, running) {
         Ok(0) => info!("SIGHUP: configuration reloaded with no changes"),
         Ok(changed) => info!(changed, "SIGHUP: configuration reloaded"),
+        Err(failure) if running.reload_tokens() => {
+            warn!(problem = failure.text, "SIGHUP: reload failed, only the tokens were changed")
+        }
         Err(failure) => warn!(problem = failure.text, "SIGHUP: reload failed, nothing was changed"),
     }
     // Update the filter last, so that the changes above are logged under the old one.

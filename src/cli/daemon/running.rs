@@ -45,6 +45,13 @@ impl RunningNode {
         Ok(ChangedCredentials { admin_token: new_token, tls_or_tokens: self.node.reloader().apply_security(policy) })
     }
 
+    /// Rereads the token files that are in use, and returns whether a token changed. An invalid file changes nothing.
+    pub(crate) fn reload_tokens(&self) -> bool {
+        let admin_token = self.admin_token.as_ref().zip(self.settings.read_admin_token().ok().flatten());
+        let has_new_admin_token = admin_token.is_some_and(|(old, new)| old.replace(&new));
+        self.node.reloader().reload_tokens() || has_new_admin_token
+    }
+
     /// Returns the settings with which to start the node again.
     pub(crate) fn resolved(&self) -> ResolvedSettings {
         ResolvedSettings { settings: self.settings.clone(), admin_token: self.admin_token.clone() }

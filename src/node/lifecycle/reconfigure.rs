@@ -88,8 +88,15 @@ impl Reloader {
     }
 
     pub(crate) fn reload_credentials(&self) -> Result<(), ConfigError> {
-        self.apply_security(self.prepare_security(&self.node.options.load())?);
+        let policy = self.prepare_security(&self.node.options.load()).inspect_err(|_| _ = self.reload_tokens())?;
+        self.apply_security(policy);
         Ok(())
+    }
+
+    /// Rereads only the token file, so that no other fault can block a revocation. Returns whether the tokens changed.
+    pub(crate) fn reload_tokens(&self) -> bool {
+        let next = self.node.security.policy().with_current_tokens(&self.node.options.load().access);
+        next.is_some_and(|next| self.apply_security(next))
     }
 
     /// Replaces the options. The caller has validated them and has changed only reloadable ones.

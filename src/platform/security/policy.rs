@@ -57,6 +57,18 @@ impl Policy {
         })
     }
 
+    /// Returns this policy with the current contents of the token file, unless that is missing or invalid.
+    pub(crate) fn with_current_tokens(&self, access: &AccessOptions) -> Option<Self> {
+        Some(Self {
+            #[cfg(feature = "tls")]
+            tls: self.tls.clone(),
+            tls_mode: self.tls_mode,
+            tokens: Some(Tokens::load(access.tokens_file.as_deref()?).ok()?),
+            origins: self.origins.clone(),
+            next_expiry_warning: AtomicU64::default(),
+        })
+    }
+
     pub(crate) fn requires_tls(&self) -> bool {
         self.tls_mode == Some(TlsMode::Required)
     }

@@ -144,6 +144,21 @@ fn member_without_seeds_rejects_a_certificate_that_its_peers_would_refuse() {
 }
 
 #[test]
+fn expired_certificate_does_not_block_a_revocation() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let site = Site::new(1, &[TLS, TOKENS]).start();
+    let secret = site.secret("root");
+    let request =
+        format!("curl -sS --cacert certs/ca.crt -H 'Authorization: Bearer {secret}' https://$CLIENT/v1/buckets");
+    assert!(eventually(|| site.run(&request).contains("\"buckets\"")));
+    issue(&site, "node", "127.0.0.1", 2020);
+    site.run("quorate token revoke root --file tokens");
+    site.nodes[0].signal("HUP");
+    wait_for_log(&site.nodes[0], "only the tokens were changed", 1);
+    site.assert_prints(&request, "unauthorized");
+}
+
+#[test]
 fn peers_with_a_foreign_expired_or_missing_certificate_are_refused() {
     let _cpu = crate::support::cpu::shared_blocking();
     if lacks("openssl") {

@@ -26,6 +26,7 @@ const KEY_FILE: &str = "node.tls.key_file";
 const CA_FILE: &str = "node.tls.ca_file";
 
 /// A node's verified certificate, ready for handshakes.
+#[derive(Clone)]
 pub(crate) struct Identity {
     /// Accepts clients, which need no certificate.
     pub(crate) client_acceptor: TlsAcceptor,
