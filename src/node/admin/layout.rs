@@ -494,6 +494,11 @@ impl LayoutOperations {
                 .and_then(|plan| plan.risks.allow_force(consent).map(|()| plan))
         });
         let next = plan.map_err(|reason| refused(&reason))?.next;
+        if snapshot.chain.voters().iter().all(|(_, store)| next.member_by_store(*store).is_none()) {
+            let detail = "cannot force a layout without any voting member: this node has not finished joining, and \
+                          may only be cut off from them; check the network, or restore a backup if all are lost";
+            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+        }
         warn!(
             version = next.version(), hash = %next.hash(), gone = ?request.gone,
             "layout FORCED without consensus; data stored only on the removed members is lost"
