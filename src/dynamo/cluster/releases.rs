@@ -52,6 +52,8 @@ pub(crate) fn prepare_layout(
         None => joiners.release_of(store),
     };
     let lowest = next.members().iter().map(|member| release_of(member.store)).min().flatten();
+    // No later release has changed the format, so recording one would only rule out a downgrade.
+    let lowest = lowest.min(Some(Release::TRAILERS));
     let is_recorded = !manager.inner.env.buggify.injects(Bug::JoinersVote);
     trailer::prepare(snapshot.view(), next, lowest.filter(|_| is_recorded))
 }
