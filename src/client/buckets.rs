@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Client;
 use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
-use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition};
+use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition, PurgeOptions};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::types::Bucket;
 
@@ -85,7 +85,7 @@ impl Client {
 
     /// Permanently deletes a bucket's data on all nodes.
     pub async fn purge_bucket(&self, bucket: &Bucket, timeout: Duration) -> Result<BucketView, Error> {
-        self.send_bucket_request(Request::new(Method::POST, (path(bucket, "/purge")?, Vec::new())), timeout).await
+        self.purge_bucket_with(bucket, PurgeOptions::default(), &Precondition::default(), timeout).await
     }
 
     /// Deletes a bucket and all its data.
@@ -95,7 +95,20 @@ impl Client {
         guard: &Precondition,
         timeout: Duration,
     ) -> Result<BucketView, Error> {
-        let mut request = Request::new(Method::DELETE, (path(bucket, "")?, Vec::new()));
+        self.purge_bucket_with(bucket, PurgeOptions::default().delete_settings(true), guard, timeout).await
+    }
+
+    /// Purges or deletes a bucket if `guard` holds.
+    pub async fn purge_bucket_with(
+        &self,
+        bucket: &Bucket,
+        options: PurgeOptions,
+        guard: &Precondition,
+        timeout: Duration,
+    ) -> Result<BucketView, Error> {
+        let (method, suffix) = if options.delete_settings { (Method::DELETE, "") } else { (Method::POST, "/purge") };
+        let query = Vec::from_iter(options.ignore_unreachable.then(|| ("ignore_unreachable", "true".to_owned())));
+        let mut request = Request::new(method, (path(bucket, suffix)?, query));
         add_precondition(&mut request, guard);
         self.send_bucket_request(request, timeout).await
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Client, ClientConfig, ClientError};
-use crate::kv::defaults::{CONFIGURE_TIMEOUT, replace_any};
+use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, replace_any};
 use crate::kv::ensure::ensure;
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
 use crate::platform::env::Env;
@@ -35,7 +35,7 @@ impl Client {
 
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let precondition = replace_any(&self.bucket(&bucket, CONFIGURE_TIMEOUT).await?);
-        self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT).await.map(drop)
+        self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
     }
 
     pub(super) async fn ensure_settings(&self, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {

@@ -95,11 +95,19 @@ pub(crate) fn is_rate_limited(error: &Error) -> bool {
     error.is_rate_limited()
 }
 
-/// Returns whether a retry could succeed soon. A full bucket is full on every node, a retry only gets older, and a
-/// loss waits for an operator.
+/// Returns whether a retry could succeed soon. A full bucket is full on every node, a retry only gets older, a
+/// loss waits for an operator, and a repeat of settings must not delay an application's start.
 pub(crate) fn is_worth_retrying(error: &Error) -> bool {
     is_transient(error.code)
-        && !matches!(error.reason(), Some(ErrorReason::BucketFull | ErrorReason::RetryTooOld | ErrorReason::DataLost))
+        && !matches!(
+            error.reason(),
+            Some(
+                ErrorReason::BucketFull
+                    | ErrorReason::RetryTooOld
+                    | ErrorReason::DataLost
+                    | ErrorReason::UnconfirmedRepeat
+            )
+        )
 }
 
 /// Returns whether a request with this error could succeed later or on another node.

@@ -16,6 +16,7 @@ use crate::datatypes::atomic::{Action, Applied, Condition, Entry, Expiry, Idempo
 use crate::datatypes::btree::{PAGE_BYTES, Pages};
 use crate::datatypes::transactions::{TooLarge, View};
 use crate::platform::env::BoxFuture;
+use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::causality::{BlindWrites, Dot, ROOT_META};
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
@@ -33,6 +34,8 @@ pub(crate) trait AtomicKv: Send + Sync {
     /// Applies a pure function to a key's current value and expiry, in a linearizable bucket or a cache without a
     /// source. In any other bucket it fails with [`ErrorReason::NotLinearizable`].
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>>;
+
+    fn cluster_time(&self) -> ClusterTime;
 
     /// Returns whether the bucket has atomic operations, and every member can take part in a transaction.
     fn has_transactions(&self, bucket: &Bucket) -> bool;

@@ -108,6 +108,11 @@ pub(crate) fn parse_spec(settings: serde_json::Value) -> Result<BucketSpec, Erro
         .map_err(|error| Error::refused(ErrorCode::BadParameter, format!("invalid bucket settings: {error}")))
 }
 
+/// Lets an application that declares its settings at startup start in a minority, if its node has those settings.
+pub(crate) fn accept_repeat(error: Error) -> Result<(), Error> {
+    if error.reason() == Some(super::ErrorReason::UnconfirmedRepeat) { Ok(()) } else { Err(error) }
+}
+
 /// Returns the precondition under which any settings of the bucket are replaced.
 pub(crate) fn replace_any(view: &BucketView) -> Precondition {
     Precondition { matches: view.configured.then(|| "*".into()), absent: false }

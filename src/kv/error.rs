@@ -213,6 +213,12 @@ pub struct Error {
 }
 
 impl Error {
+    pub(crate) fn unconfirmed_clock() -> Self {
+        let detail = "the request involves an expiry, and the other members have not confirmed the clock of the node \
+                      that would serve it; retry through another node, and check the clocks";
+        Self { retry_after: Some(Duration::from_millis(250)), ..Self::refused(ErrorCode::ClockDrift, detail) }
+    }
+
     /// Creates an error without quorum details.
     #[must_use]
     pub fn new(code: ErrorCode, outcome: Outcome, detail: impl Into<String>) -> Self {

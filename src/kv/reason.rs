@@ -67,6 +67,8 @@ pub enum ErrorReason {
     RetryTooOld,
     /// The fleet may have lost acknowledged writes, and its store buckets are closed until the loss is accepted (503).
     DataLost,
+    /// The node already has these bucket settings, but reaches no majority to confirm that they are current (503).
+    UnconfirmedRepeat,
 }
 
 impl ErrorReason {

@@ -43,6 +43,14 @@ pub(super) const MISSES_LAYOUT: &str = "its disk is slow or hung, and has not st
 pub(super) const LACKS_LAYOUT: &str =
     "other members have a newer layout that this node has failed to fetch; check that it can connect to them";
 
+/// The progress of a node's reads of the bucket settings from a majority.
+#[derive(Default)]
+pub(super) struct SettingsConfirmation {
+    /// The newest layout version at the start of the last successful read, or 0.
+    pub(super) layout: AtomicU64,
+    pub(super) is_wanted: tokio::sync::Notify,
+}
+
 /// The components and flags that all services of a node share.
 pub(crate) struct NodeState {
     pub(super) env: Env,
@@ -57,6 +65,7 @@ pub(crate) struct NodeState {
     pub(super) layout_manager: LayoutManager,
     pub(super) gossiper: Gossiper,
     pub(super) buckets: BucketSettingsManager,
+    pub(super) settings_confirmation: SettingsConfirmation,
     pub(super) coordinator: Coordinator,
     pub(super) proposer: Proposer,
     pub(super) cache: Arc<Cache>,

@@ -165,6 +165,8 @@ fn purge_through_a_node_that_missed_an_earlier_one_removes_the_writes_since() {
         kv.put(key.clone(), "v".into(), Default::default()).await.unwrap();
         assert!(world.cluster.node(2).unwrap().bucket(&key.bucket).unwrap().generation < first, "n2 must lag");
 
+        assert_eq!(purge(2).await.unwrap_err().outcome, quorate::Outcome::NotApplied);
+        world.heal();
         assert!(purge(2).await.unwrap().generation > first);
         assert_eq!(kv.get(key.clone(), Default::default()).await.unwrap().siblings, []);
     });

@@ -1,6 +1,6 @@
 //! An empty bucket gets other replica counts without a member that is down, and no write is lost or missed.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, PurgeOptions};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
 use quorate::quorum::Level;
 use quorate::sim::cluster::Setup;
@@ -37,7 +37,11 @@ async fn set(world: &World, settings: &Value) -> Result<(), Error> {
 }
 
 async fn delete_bucket(world: &World) {
-    world.cluster.node(0).unwrap().delete_bucket(bucket(), Precondition::default(), 10 * SECOND).await.unwrap();
+    let node = world.cluster.node(0).unwrap();
+    // With one replica, the down member is a quorum.
+    let options =
+        PurgeOptions::default().delete_settings(true).ignore_unreachable(node.bucket(&bucket()).unwrap().n == 1);
+    node.purge_bucket_with(bucket(), options, Precondition::default(), 10 * SECOND).await.unwrap();
 }
 
 async fn put(world: &World, machine: usize, key: &str, w: Level) -> Result<(), Error> {

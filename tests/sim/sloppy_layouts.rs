@@ -418,7 +418,8 @@ fn hints_dropped_by_purge(seed: u64, broken: Option<&'static str>) -> bool {
         put(&cluster, up, "k", "old", Level::All, None).await.unwrap();
         assert!(quorum_hint_count(&cluster) >= 2);
         let bucket = Bucket::new("sloppy").unwrap();
-        cluster.node(up).unwrap().purge_bucket(bucket, 10 * SECOND).await.unwrap();
+        let forced = quorate::kv::admin::PurgeOptions::default().ignore_unreachable(true);
+        cluster.node(up).unwrap().purge_bucket_with(bucket, forced, Default::default(), 10 * SECOND).await.unwrap();
         let let_go = cluster.until(60 * SECOND, || quorum_hint_count(&cluster) == 0).await;
         assert_eq!(cluster.tally().hints_dropped > 0, let_go);
         // Writes after the purge still leave hints.

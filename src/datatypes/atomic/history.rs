@@ -21,6 +21,8 @@ use super::{Applied, Idempotency, Rejection, Version};
 use crate::protocol::types::Wall;
 
 const FORMAT: u8 = 1;
+/// The time of a request whose proposer did not know it. The next proposer that does replaces it.
+pub(super) const UNDATED: Wall = Wall(u64::MAX / 2);
 const EXISTS: u8 = 1;
 const EXPIRES: u8 = 2;
 
@@ -109,9 +111,12 @@ impl History {
         self.requests.push(request);
     }
 
-    /// Forgets the requests that are older than `window` or exceed the limits.
-    pub(super) fn trim(&mut self, now: Wall, window: Duration) {
-        self.requests.retain(|known| known.at + window >= now);
+    /// Forgets the requests that are older than `window` or exceed the limits. `now` is `None` if the time is unknown.
+    pub(super) fn trim(&mut self, now: Option<Wall>, window: Duration) {
+        if let Some(now) = now {
+            self.requests.iter_mut().filter(|known| known.at == UNDATED).for_each(|known| known.at = now);
+            self.requests.retain(|known| known.at + window >= now);
+        }
         if self.requests.len() <= MAX_REQUESTS_PER_ROUTE {
             return;
         }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::history::{History, RequestRecord, UnreadableHistory};
+use super::history::{History, RequestRecord, UNDATED, UnreadableHistory};
 use super::{Action, Applied, Change, Entry, Operation, Rejection, Version};
 use crate::datatypes::btree::{LARGE_BACKLOG, Pages};
 use crate::datatypes::redis::paged::backlog_of;
+use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::causality::{LOCK_META, Object, Payload, ROOT_META};
 use crate::protocol::types::lock::Lock;
 use crate::protocol::types::{Stamp, Wall};
@@ -20,6 +21,8 @@ const HISTORY: &str = "\0history";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) now: Wall,
+    /// Whether the members have confirmed that time.
+    pub(crate) is_time_known: bool,
     /// The partition's GC epoch, read after the state was adopted.
     pub(crate) gc_epoch: u64,
     /// A further lower bound on the upper half of new versions; see [`Version::floor_after_restore`].
@@ -88,7 +91,7 @@ impl Register {
         moment: Moment,
         pages: &Pages,
     ) -> Vec<Applied> {
-        self.history.trim(moment.now, moment.idempotency_window);
+        self.history.trim(moment.is_time_known.then_some(moment.now), moment.idempotency_window);
         let (operations, mut results): (Vec<_>, Vec<Applied>) = (operations.into_iter().collect(), Vec::new());
         for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
             let shared = (group.len() > 1).then(|| self.execute_together(group, moment, pages)).flatten();
@@ -107,8 +110,36 @@ impl Register {
                 applied.backlog = backlog;
             }
         }
-        self.history.trim(moment.now, moment.idempotency_window);
+        self.history.trim(moment.is_time_known.then_some(moment.now), moment.idempotency_window);
         results
+    }
+
+    /// Returns whether the operations would set or apply an expiry, by running them at a time when nothing has expired.
+    pub(crate) fn uses_expiry<'a>(
+        mut self,
+        operations: impl IntoIterator<Item = (&'a Operation, u16)>,
+        moment: Moment,
+        pages: &Pages,
+    ) -> bool {
+        if moment.keeps_expired {
+            return false;
+        }
+        let has_expiry = |state: &Self| state.entry.as_ref().is_some_and(|entry| entry.expires_at.is_some());
+        for (operation, route) in operations {
+            let is_blind = match &operation.action {
+                Action::Put(..) | Action::Delete => operation.condition.is_none(),
+                Action::Redis(program) => program.only_overwrites(),
+                _ => false,
+            };
+            if has_expiry(&self) && !is_blind {
+                return true;
+            }
+            self.execute(operation, route, Moment { now: LONG_AGO, ..moment }, pages);
+            if has_expiry(&self) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A transaction relies
@@ -163,7 +194,8 @@ impl Register {
         });
         let applied = self.result(output);
         if let Some(request) = operation.idempotency.filter(|_| applied.blocker().is_none()) {
-            self.history.add_request(RequestRecord { request, route, at: moment.now, applied: applied.clone() });
+            let at = if moment.is_time_known { moment.now } else { UNDATED };
+            self.history.add_request(RequestRecord { request, route, at, applied: applied.clone() });
         }
         let entry = operation.returns_entry(self.version).then(|| self.entry.clone()).flatten();
         Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }

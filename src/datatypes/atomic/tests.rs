@@ -13,6 +13,7 @@ const START: Moment = Moment {
     gc_epoch: 1,
     version_floor: 0,
     idempotency_window: Duration::from_secs(600),
+    is_time_known: true,
     keeps_expired: false,
 };
 

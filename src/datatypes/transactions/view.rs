@@ -8,6 +8,7 @@ use super::Writes;
 use super::discovery::{Discovery, Fetch, KeyState};
 use crate::datatypes::btree::{MAX_READ_BYTES, Pages};
 use crate::datatypes::redis::{MAX_KEYS, paged};
+use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::types::entry::Entry;
 use crate::protocol::types::version::Version;
 use crate::protocol::types::{ObjectId, Wall};
@@ -63,6 +64,8 @@ pub(crate) enum Need {
 
 pub(crate) struct View {
     now: Wall,
+    /// A view that begins at [`LONG_AGO`] stands for an unknown time.
+    is_time_known: bool,
     isolation: Isolation,
     known: BTreeMap<ObjectId, KeyState>,
     loaded_bytes: usize,
@@ -91,6 +94,7 @@ impl View {
         let (lacks_version, needs_run, needs_validation) = (false, true, true);
         Self {
             now,
+            is_time_known: now != LONG_AGO,
             isolation,
             known,
             loaded_bytes: 0,
@@ -202,6 +206,17 @@ impl View {
             size(new) - self.known.get(id).map_or(0, |old| size(&old.entry))
         };
         self.writes.iter().filter(|(id, _)| id.bucket.parent().is_none()).map(growth).sum::<i64>() > 0
+    }
+
+    /// Returns whether this run gives a client's key a value that expires, although the time is unknown.
+    pub(crate) fn sets_unconfirmed_expiry(&self) -> bool {
+        let values = self.writes.iter().filter(|(id, _)| id.bucket.parent().is_none());
+        !self.is_time_known && values.filter_map(|(_, entry)| entry.as_ref()).any(|entry| entry.expires_at.is_some())
+    }
+
+    pub(crate) const fn run_again_at(&mut self, now: Wall) {
+        self.now = now;
+        self.needs_run = true;
     }
 
     /// Drops this run's writes. The keys still count as read.

@@ -120,7 +120,7 @@ impl ClusterService {
     }
 
     /// Returns whether a new cluster gains from format version 5 before its first join, by compressing its files with zstd.
-    fn wants_format_5(&self) -> bool {
+    pub(crate) fn wants_format_5(&self) -> bool {
         self.inner.manager.inner.replica.storage().maintenance().is_some()
     }
 

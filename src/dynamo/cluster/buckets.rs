@@ -5,8 +5,9 @@
 //! depend on the number of buckets.
 //!
 //! An update first reads from a majority of members, so its timestamp exceeds that of every acknowledged update
-//! regardless of clock skew. It is sent to all members and acknowledged once a majority has flushed it. Members that
-//! miss it catch up through gossip.
+//! regardless of clock skew. It is sent to all members, and acknowledged once a majority and the other healthy members
+//! have flushed it. Members that miss it catch up through gossip. A member counts toward either majority only once it
+//! and this node have each other's layouts.
 //!
 //! Bounds: the table's size limit; one fetch and one flush at a time; one outstanding request per update and member,
 //! retried until the update times out.
@@ -18,18 +19,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use thiserror::Error;
-use tokio::sync::{MutexGuard, watch};
+use tokio::sync::{MutexGuard, mpsc, watch};
 use tracing::{debug, warn};
 
-use super::{GossipSnapshot, LayoutManager};
+use super::{GossipSnapshot, LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings, GossipedSettings, GuardRails, SettingsTable};
-use crate::platform::env::join::join_all;
-use crate::platform::env::{BoxFuture, Env};
+use crate::platform::env::{Bug, Env};
 use crate::platform::storage::{Keyspace, StorageError};
 use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
 use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody};
@@ -74,6 +72,16 @@ pub(crate) struct ExtraSettings<'a> {
     /// The request, for the guard rails that it names. The others stay as they are.
     pub(crate) guard_rails: Option<&'a BucketSpec>,
 }
+
+/// An update that a majority has flushed.
+pub(crate) struct StoredSettings {
+    pub(crate) stamp: Stamp,
+    /// The members that may lack it.
+    pub(crate) missing: BTreeSet<StoreId>,
+}
+
+/// Decides from the members that have not answered whether to wait for more than a majority.
+type NeedsMore<'a> = &'a (dyn Fn(&BTreeSet<StoreId>) -> bool + Sync);
 
 /// Error from reading or updating gossiped bucket settings.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -127,6 +135,8 @@ enum ExchangeError {
     Refused(String),
     #[error("the peer sent an unexpected reply type")]
     UnexpectedReply,
+    #[error("the peer and this node have different layouts")]
+    OtherLayout,
     #[error("the peer's settings table exceeds the maximum number of buckets")]
     TooManyBuckets,
     #[error(transparent)]
@@ -172,6 +182,10 @@ impl BucketSettingsManager {
     #[must_use]
     pub fn settings(&self, bucket: &Bucket, id: u64) -> Option<GossipedSettings> {
         self.inner.current.load().table.get(bucket).filter(|settings| settings.id() == id).cloned()
+    }
+
+    pub(crate) fn has_settings(&self, bucket: &Bucket, id: u64) -> bool {
+        self.inner.current.load().table.get(bucket).is_some_and(|settings| settings.id() == id)
     }
 
     pub(crate) fn guard_rails(&self, bucket: &Bucket, id: u64) -> GuardRails {
@@ -225,8 +239,9 @@ impl BucketSettingsManager {
     }
 
     /// Merges a member's entries, and replies with the local table if the hashes differ.
-    pub(super) async fn handle_exchange(&self, from: &Hello, theirs: BucketTable) -> Reply {
-        let member = |snapshot: &super::LayoutSnapshot| {
+    pub(super) async fn handle_exchange(&self, from: &Hello, newest_layout: u64, theirs: BucketTable) -> Reply {
+        self.inner.manager.catch_up_with_sender(from, newest_layout).await;
+        let member = |snapshot: &LayoutSnapshot| {
             snapshot.chain.live().iter().any(|layout| layout.member_by_store(from.store).is_some())
                 && !snapshot.chain.removed_stores().contains(&from.store)
         };
@@ -243,98 +258,116 @@ impl BucketSettingsManager {
         Reply::new(ReplyBody::Buckets(table_reply(&current.table, current.hash, &theirs.hash)))
     }
 
-    /// Sends `entries` to a member and merges the entries in its reply.
+    /// Sends `entries` to a member and merges the entries in its reply. Returns the member's newest layout version.
     async fn exchange_with(
         &self,
         store: StoreId,
-        entries: Vec<(Bucket, GossipedSettings)>,
-    ) -> Result<(), ExchangeError> {
+        entries: &[(Bucket, GossipedSettings)],
+    ) -> Result<u64, ExchangeError> {
         let hash = self.inner.current.load().hash;
         let request = encode_table(hash, entries.iter().map(|(bucket, settings)| (bucket, settings)));
-        let call = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT);
-        let message = match call.await.map(|reply| reply.tell) {
-            Ok(Some(ReplyBody::Buckets(message))) => message,
-            Ok(Some(ReplyBody::Refused(refused))) => return Err(ExchangeError::Refused(refused.detail)),
-            Ok(_) => return Err(ExchangeError::UnexpectedReply),
-            Err(error) => return Err(error.into()),
+        let reply = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT).await?;
+        let message = match reply.tell {
+            Some(ReplyBody::Buckets(message)) => message,
+            Some(ReplyBody::Refused(refused)) => return Err(ExchangeError::Refused(refused.detail)),
+            _ => return Err(ExchangeError::UnexpectedReply),
         };
-        let entries = decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?;
-        Ok(self.merge_entries(entries).await?)
+        self.merge_entries(decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?).await?;
+        Ok(reply.head)
     }
 
-    /// Sends `entries` to all members and waits for a majority, counting this node. Returns `(answered, needed,
-    /// members)`. Requests to the other members are retried in the background until `deadline`.
-    async fn send_to_majority(
+    /// Like [`Self::exchange_with`], but fails unless each side then has the layouts that the other had.
+    async fn sync_with(&self, store: StoreId, entries: &[(Bucket, GossipedSettings)]) -> Result<(), ExchangeError> {
+        let manager = &self.inner.manager;
+        let newest = || manager.newest().map_or(0, |layout| layout.version());
+        let ours = newest();
+        let theirs = self.exchange_with(store, entries).await?;
+        if self.inner.env.buggify.injects(Bug::ChangeInStaleLayout) {
+            return Ok(());
+        }
+        if theirs > newest() {
+            manager.catch_up(store, theirs).await.map_err(|_| ExchangeError::OtherLayout)?;
+        }
+        if (ours..=newest()).contains(&theirs) { Ok(()) } else { Err(ExchangeError::OtherLayout) }
+    }
+
+    /// Repeats [`Self::sync_with`] until `deadline`, and returns whether it succeeded.
+    async fn sync_until(&self, store: StoreId, entries: &[(Bucket, GossipedSettings)], deadline: Mono) -> bool {
+        let clock = &self.inner.env.clock;
+        while let Err(reason) = self.sync_with(store, entries).await {
+            debug!(%store, why = reason.to_string(), "failed to send bucket settings to a member");
+            if clock.now() + RETRY_DELAY >= deadline {
+                return false;
+            }
+            clock.sleep(RETRY_DELAY).await;
+        }
+        true
+    }
+
+    /// Sends `entries` to all members, and returns those that have not answered. Waits for a majority, and then briefly
+    /// for others while `needs_more` holds. Requests are retried in the background until `deadline`.
+    async fn send_to_members(
         &self,
         entries: &[(Bucket, GossipedSettings)],
+        needs_more: NeedsMore<'_>,
         deadline: Mono,
-    ) -> Result<(usize, usize, usize), SettingsUpdateError> {
-        let inner = &self.inner;
-        let snapshot =
-            inner.manager.snapshot().filter(|snapshot| snapshot.is_member()).ok_or(SettingsUpdateError::NotServing)?;
-        let stores: Vec<StoreId> = snapshot.newest().members().iter().map(|member| member.store).collect();
-        let counts = |store| !snapshot.newest().awaits_partitions(store);
-        let members = snapshot.newest().active_members().count();
-        let needed = members / 2 + 1;
-        let mut requests: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
-        for store in stores.into_iter().filter(|store| *store != snapshot.me) {
-            let (answer, answered) = tokio::sync::oneshot::channel();
-            let (this, entries) = (self.clone(), entries.to_vec());
-            // Spawned, so slow members still get the update after the caller has returned.
-            inner.env.tasks.spawn(async move {
-                let acked = loop {
-                    match this.exchange_with(store, entries.clone()).await {
-                        Ok(()) => break true,
-                        Err(reason) => {
-                            debug!(%store, why = reason.to_string(), "failed to send bucket settings to a member")
-                        }
-                    }
-                    let clock = &this.inner.env.clock;
-                    if clock.now() + RETRY_DELAY >= deadline {
-                        break false;
-                    }
-                    clock.sleep(RETRY_DELAY).await;
-                };
-                // The caller may have stopped waiting.
-                let _ = answer.send(acked);
-            });
-            if counts(store) {
-                requests.push(Box::pin(async move { answered.await.unwrap_or(false) }));
+    ) -> Result<BTreeSet<StoreId>, SettingsUpdateError> {
+        let env = &self.inner.env;
+        let mut answered = BTreeSet::from([self.inner.replica.identity().store()]);
+        let mut asked = answered.clone();
+        let (acks, mut received) = mpsc::unbounded_channel();
+        let mut pending = 0;
+        let mut wait_until = deadline;
+        loop {
+            // A reply can bring a layout with other members.
+            let snapshot = self.inner.manager.snapshot().filter(|snapshot| snapshot.is_member());
+            let snapshot = snapshot.ok_or(SettingsUpdateError::NotServing)?;
+            let stores = snapshot.newest().members().iter().map(|member| member.store);
+            let missing: BTreeSet<_> = stores.filter(|store| !answered.contains(store)).collect();
+            for store in missing.iter().copied().filter(|store| asked.insert(*store)) {
+                let this = self.clone();
+                let entries = entries.to_vec();
+                let acks = acks.clone();
+                pending += 1;
+                // Spawned, so slow members still get the update after the caller has returned.
+                env.tasks.spawn(async move {
+                    let _ = acks.send(this.sync_until(store, &entries, deadline).await.then_some(store));
+                });
+            }
+            let majority = check_majority(&snapshot, &|store| answered.contains(&store));
+            let now = env.clock.now();
+            if pending == 0 || now >= wait_until || majority.is_ok() && !needs_more(&missing) {
+                return majority.map(|()| missing);
+            }
+            if majority.is_ok() {
+                wait_until = wait_until.min(now + RPC_TIMEOUT.min(deadline.since(now) / 2));
+            }
+            if let Ok(Some(store)) = env.timeout(wait_until.since(now), received.recv()).await {
+                answered.extend(store);
+                pending -= 1;
             }
         }
-        let mut answered = usize::from(counts(snapshot.me));
-        let left = deadline.since(inner.env.clock.now());
-        let counted = inner.env.timeout(left, async {
-            while answered < needed {
-                match requests.next().await {
-                    Some(acked) => answered += usize::from(acked),
-                    None => break,
-                }
-            }
-        });
-        // On timeout, the caller decides from the number of replies.
-        let _ = counted.await;
-        Ok((answered, needed, members))
     }
 
-    /// Sends `entry` once to every live member and waits for the replies. Gossip repairs any failure.
-    async fn send_to_live_members(&self, entry: &(Bucket, GossipedSettings)) {
-        let (Some(snapshot), up) = (self.inner.manager.snapshot(), self.inner.peers.up()) else { return };
-        let live =
-            snapshot.newest().members().iter().filter(|member| member.store != snapshot.me && up.is_up(member.store));
-        let calls: Vec<_> = live.map(|member| self.exchange_with(member.store, vec![entry.clone()])).collect();
-        join_all(calls).await;
+    /// Returns whether enough members are up for [`Self::read_from_majority`].
+    pub(crate) fn is_majority_up(&self) -> bool {
+        let up = self.inner.peers.up();
+        let snapshot = self.inner.manager.snapshot();
+        snapshot.is_some_and(|it| check_majority(&it, &|store| store == it.me || up.is_up(store)).is_ok())
     }
 
-    /// Reads the settings from a majority of members, so that this node has every acknowledged update.
+    /// Reads the settings and layouts from a majority of members, so that this node has every acknowledged update.
     pub async fn read_from_majority(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
-        let deadline = self.inner.env.clock.now() + timeout;
-        match self.send_to_majority(&[], deadline).await? {
-            (answered, needed, members) if answered < needed => {
-                Err(SettingsUpdateError::TooFew { answered, needed, members })
-            }
-            _ => Ok(()),
-        }
+        self.read_while(&|_| false, timeout).await.map(drop)
+    }
+
+    /// Like [`Self::read_from_majority`], but may wait for more members. Returns those that have not answered.
+    pub(crate) async fn read_while(
+        &self,
+        needs_more: NeedsMore<'_>,
+        timeout: Duration,
+    ) -> Result<BTreeSet<StoreId>, SettingsUpdateError> {
+        self.send_to_members(&[], needs_more, self.inner.env.clock.now() + timeout).await
     }
 
     /// Updates a bucket's request defaults and waits until a majority has flushed them. Call
@@ -353,6 +386,7 @@ impl BucketSettingsManager {
     ) -> Result<(), SettingsUpdateError> {
         self.change_all(bucket, id, values, ExtraSettings { cache: None, guard_rails: None }, precondition, timeout)
             .await
+            .map(drop)
     }
 
     /// Works like [`Self::change`], and also sets the settings that [`BucketValues`] lacks.
@@ -364,7 +398,7 @@ impl BucketSettingsManager {
         ExtraSettings { cache, guard_rails }: ExtraSettings<'_>,
         precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
         timeout: Duration,
-    ) -> Result<(), SettingsUpdateError> {
+    ) -> Result<StoredSettings, SettingsUpdateError> {
         let inner = &self.inner;
         let deadline = inner.env.clock.now() + timeout;
         let author = inner.replica.identity().node();
@@ -374,22 +408,22 @@ impl BucketSettingsManager {
             return Err(SettingsUpdateError::Changed);
         }
         let before = before.map_or(Stamp::default(), |settings| settings.stamp());
-        let stamp = Stamp::at(inner.env.clock.wall()).max(before.next());
+        let stamp = Stamp::at(inner.peers.clock().now().estimate()).max(before.next());
         let entry = (
             bucket.clone(),
             GossipedSettings::new(id, stamp, author, values).with_cache(cache).with_guard_rails(guard_rails),
         );
         self.merge_entries_locked(vec![entry.clone()], &lock).await?;
         drop(lock);
-        if cache.is_some() {
-            // A node cannot serve a cache bucket without its settings, so a majority is not enough.
-            self.send_to_live_members(&entry).await;
-        }
-        match self.send_to_majority(&[entry], deadline).await? {
-            (answered, needed, members) if answered < needed => {
+        let has_healthy_member = |missing: &BTreeSet<StoreId>| {
+            let up = inner.peers.up();
+            missing.iter().any(|store| up.has_working_disk(*store) && up.accepts_writes(*store, false))
+        };
+        match self.send_to_members(&[entry], &has_healthy_member, deadline).await {
+            Err(SettingsUpdateError::TooFew { answered, needed, members }) => {
                 Err(SettingsUpdateError::Unknown { answered, needed, members })
             }
-            _ => Ok(()),
+            sent => sent.map(|missing| StoredSettings { stamp, missing }),
         }
     }
 
@@ -413,17 +447,23 @@ impl BucketSettingsManager {
                     warn!(fault = %error, "failed to prune the settings of deleted buckets");
                 }
                 let mut again = false;
+                let mut awaits_peer = false;
+                let mut peers = this.inner.peers.watch();
                 let snapshot = gossip();
                 settled.retain(|node, _| snapshot.nodes.contains_key(node));
                 for (node, entry) in &snapshot.nodes {
                     let (Some(theirs), Some(store)) = (entry.said.buckets.clone(), entry.said.store) else { continue };
                     let ours = this.hash();
                     let pair = (theirs, ours);
-                    if pair.0 == pair.1 || settled.get(node) == Some(&pair) || !this.inner.peers.up().is_up(store) {
+                    if pair.0 == pair.1 || settled.get(node) == Some(&pair) {
                         continue;
                     }
-                    match this.exchange_with(store, Vec::new()).await {
-                        Ok(()) => drop(settled.insert(*node, (pair.0, this.hash()))),
+                    if !this.inner.peers.up().is_up(store) {
+                        awaits_peer = true;
+                        continue;
+                    }
+                    match this.exchange_with(store, &[]).await {
+                        Ok(_) => drop(settled.insert(*node, (pair.0, this.hash()))),
                         Err(reason) => {
                             debug!(%store, why = reason.to_string(), "failed to fetch bucket settings; retrying");
                             again = true;
@@ -435,11 +475,28 @@ impl BucketSettingsManager {
                     biased;
                     changed = news.changed() => if changed.is_err() { return },
                     _ = layouts.changed() => {}
+                    _ = peers.changed(), if awaits_peer => {}
                     () = clock.sleep(RETRY_DELAY), if again => {}
                 }
             }
         });
     }
+}
+
+/// Checks that a majority of the members `counts`. Joiners may have no settings yet, so the others need one too.
+fn check_majority(snapshot: &LayoutSnapshot, counts: &dyn Fn(StoreId) -> bool) -> Result<(), SettingsUpdateError> {
+    for layout in [snapshot.newest(), &snapshot.chain.live()[0]] {
+        let stores = snapshot.newest().active_members().map(|member| member.store);
+        let is_active = |store: &StoreId| layout.member_by_store(*store).is_some() && !layout.awaits_partitions(*store);
+        let stores: Vec<_> = stores.filter(is_active).collect();
+        let members = stores.len();
+        let needed = members / 2 + 1;
+        let answered = stores.into_iter().filter(|store| counts(*store)).count();
+        if answered < needed.min(members) {
+            return Err(SettingsUpdateError::TooFew { answered, needed, members });
+        }
+    }
+    Ok(())
 }
 
 /// Builds the wire message for `entries`.

@@ -526,7 +526,9 @@ impl Service for Gossiper {
         Box::pin(async move {
             let gossip = match request.ask {
                 Some(RequestBody::Gossip(gossip)) => gossip,
-                Some(RequestBody::Buckets(theirs)) => return this.inner.buckets.handle_exchange(&from, theirs).await,
+                Some(RequestBody::Buckets(theirs)) => {
+                    return this.inner.buckets.handle_exchange(&from, request.head, theirs).await;
+                }
                 _ => return Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
             };
             let metrics = &this.inner.metrics.gossip;

@@ -297,6 +297,7 @@ impl LayoutManager {
         let head = next.newest().version();
         let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));
         if !same {
+            inner.replica.isolated_writes().follow_layout(next.newest());
             // Update the peers first, so that every member in the snapshot can be called.
             inner.peers.set_members(Arc::clone(&next.chain));
             if let Some(observer) = inner.history_observer.get() {
@@ -433,7 +434,7 @@ impl LayoutManager {
                 by.synced.extend(&claims);
             }
             if let Some(version) = view.may_sync_ack(self.min_sync_ack_version(&progress, snapshot.newest())?)
-                && !self.must_deliver_hints_before_leaving(&snapshot)
+                && !self.would_leave_with_writes(&snapshot)
                 // Withholding `sync_ack` keeps the older layout live while its owners are copied for a snapshot.
                 && !inner.replica.snapshot_in_progress()
             {
@@ -447,14 +448,17 @@ impl LayoutManager {
         }
     }
 
-    /// Returns whether this node is leaving and still stores quorum-counted hints. The layout change waits for their
-    /// delivery, because peers reject a node that has left. No new hints arrive, since a leaving node is not a
-    /// fallback.
-    fn must_deliver_hints_before_leaving(&self, snapshot: &LayoutSnapshot) -> bool {
+    /// Returns whether this node is leaving and still stores quorum-counted hints, or the writes after a missed purge. The
+    /// layout change waits for their delivery or discard, because peers reject a node that has left. No new hints arrive,
+    /// since a leaving node is not a fallback.
+    fn would_leave_with_writes(&self, snapshot: &LayoutSnapshot) -> bool {
         let newest = snapshot.newest();
         let leaves = newest.leaving().any(|member| member.store == self.inner.me);
         let waits = !self.inner.env.buggify.breaks(bugs::LEAVE_WITH_PENDING_HINTS);
-        leaves && waits && self.inner.replica.hints().quorum_counted() > 0
+        let replica = &self.inner.replica;
+        // A member of a fleet stops in any case, so waiting would also risk its other data.
+        let has_missed_purge = || newest.fleet().is_none() && replica.isolated_writes().has_missed_purge();
+        leaves && waits && (replica.hints().quorum_counted() > 0 || has_missed_purge())
     }
 
     /// Adopts a layout history that extends the local one. The caller holds the progress lock.
@@ -498,8 +502,10 @@ impl LayoutManager {
             let (previous, next) = (Arc::new(snapshot.clone()), Arc::new(chain.clone()));
             for partition in &fresh {
                 let (previous, next, partition) = (Arc::clone(&previous), Arc::clone(&next), *partition);
+                let is_rolled_back = inner.replica.health().is_rolled_back(partition);
                 let filter = move |bucket: &Bucket| {
                     is_newly_assigned(&previous, &next, partition, Some(bucket))
+                        && (is_rolled_back || !may_have_only_copy(next.newest(), bucket))
                         && !majority_of_owners_removed(&previous, &next, partition, bucket)
                 };
                 inner.replica.forget(partition, Arc::new(filter)).await?;
@@ -794,6 +800,12 @@ fn is_newly_assigned(
     let owned = |layout: &Layout| replicas_of(layout, partition, bucket).contains(snapshot.me);
     must_clear_partition(chain, snapshot.newest().version(), snapshot.me, partition, bucket)
         && !snapshot.chain.live().iter().any(owned)
+}
+
+/// Returns whether a former owner may have writes to the bucket that no transfer has copied. A bucket change can pass
+/// over an owner that is cut off. Keeping its copy resurrects nothing, because GC waits for former owners.
+fn may_have_only_copy(layout: &Layout, bucket: &Bucket) -> bool {
+    layout.spec().buckets.contains_key(bucket)
 }
 
 /// Returns whether a majority of the partition's owners in some live layout were permanently removed. An operator has

@@ -98,6 +98,10 @@ impl WritePlan {
         }
     }
 
+    pub(super) const fn sets_expiry(&self) -> bool {
+        self.ttl.is_some() || self.payload.expires_at.is_some()
+    }
+
     /// Returns `true` for a put and `false` for a delete.
     pub(super) fn adds_value(&self) -> bool {
         self.payload.value.is_some()

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::{HEARTBEAT_EVERY, PeerFlags, PeerStatus, Peers};
+use crate::dynamo::replica::ClockPair;
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{CallError, CallResponse, Hello};
-use crate::protocol::causality::ClockSample;
 use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// Heartbeat timeout. Short enough that two consecutive losses do not mark a healthy member down.
@@ -169,10 +169,8 @@ async fn on_heartbeat_reply(
     peers.record_member_lag(store, answer.reply.head);
     peers.inner.distances.record(peers, store, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
-    {
-        let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));
-        peers.inner.clocks.lock().record(store, reading);
-    }
+    peers.inner.contact.on_heartbeat_reply(peers, store, sent, answer.reply.head);
+    peers.clock().on_heartbeat_reply(store, ClockPair { mono: sent, wall: sent_wall }, now.since(sent), beat);
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
     let mood = PeerFlags::from_bits(beat.state);
     let up = peers.up();

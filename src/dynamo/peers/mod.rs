@@ -13,6 +13,7 @@
 mod addresses;
 mod clocks;
 mod compat;
+mod contact;
 mod degradation;
 mod distances;
 mod extensions;
@@ -47,7 +48,7 @@ use crate::protocol::pacing::LatencyWindow;
 use crate::protocol::ring::{Chain, Member};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
+use crate::protocol::types::{Mono, StoreId, TraceId};
 
 pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
@@ -212,6 +213,8 @@ struct Inner {
     hello: ArcSwap<Hello>,
     hello_update_lock: Mutex<()>,
     chain: ArcSwapOption<Chain>,
+    /// The members of the newest layout that count toward a majority.
+    active_members: ArcSwap<Vec<StoreId>>,
     /// Address of each member that has a heartbeat task.
     heartbeat_targets: Mutex<BTreeMap<StoreId, String>>,
     /// Whether heartbeats have started, which happens after the startup identity check.
@@ -231,6 +234,7 @@ struct Inner {
     /// The cause for which each member was last found down. Not in [`PeerStatus`], whose fields are released.
     down_causes: Mutex<BTreeMap<StoreId, heartbeat::DownCause>>,
     clocks: Mutex<clocks::Clocks>,
+    contact: contact::MajorityContact,
     seen: ObservedStores,
     addresses: addresses::AddressBook,
     /// Whether any peer has been up since this process started, or there has been none to reach.
@@ -299,6 +303,8 @@ impl Peers {
             unsupported: Mutex::default(),
             down_causes: Mutex::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
+            contact: contact::MajorityContact::default(),
+            active_members: ArcSwap::default(),
             seen,
             addresses,
             has_reached_cluster: AtomicBool::new(false),
@@ -350,7 +356,9 @@ impl Peers {
 
     /// Sets the callable peers to the members of the live layouts, and starts or stops heartbeats accordingly.
     pub fn set_members(&self, chain: Arc<Chain>) {
+        self.inner.active_members.store(Arc::new(chain.newest().active_members().map(|member| member.store).collect()));
         self.inner.chain.store(Some(chain));
+        self.inner.contact.publish(self);
         if self.inner.watching.load(Ordering::Acquire) {
             self.update_heartbeat_targets();
         }
@@ -399,6 +407,7 @@ impl Peers {
             self.inner.distances.forget(store);
             self.inner.unsupported.lock().retain(|(candidate, _), _| *candidate != store);
             self.inner.clocks.lock().forget(store);
+            self.inner.contact.forget(store);
             self.inner.latencies.lock().remove(&store);
         }
         for (store, address) in members.into_iter().filter(|(store, _)| *store != me) {
@@ -507,17 +516,11 @@ impl Peers {
     /// limit.
     #[must_use]
     pub fn clock_offset(&self) -> Option<(i64, bool)> {
-        self.inner.clocks.lock().median_offset()
+        self.clock().offset()
     }
 
-    /// Returns the wall-clock time. A clock known to be wrong is corrected by its offset from the peers, so that it
-    /// does not expire values early or late.
-    pub(crate) fn corrected_wall_time(&self) -> Wall {
-        let wall = self.inner.env.clock.wall();
-        match self.clock_offset() {
-            Some((ahead_ms, true)) => Wall(wall.0.saturating_add_signed(-ahead_ms)),
-            _ => wall,
-        }
+    pub(crate) const fn clock(&self) -> clocks::ClusterClock<'_> {
+        clocks::ClusterClock(self)
     }
 
     /// Returns the 95th percentile of a member's recent RPC latencies.
@@ -807,9 +810,10 @@ impl Peers {
     fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
         let owes = self.inner.replica.hints().waiting(to).is_some();
         let report = self.degradation().lock().report_for(to);
+        let time = self.clock().now();
         Heartbeat {
-            wall_ms: self.inner.env.clock.wall().0,
-            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits() | report.bits(),
+            wall_ms: time.wall.0,
+            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits() | report.bits() | time.verdict.bits(),
             progress: self.inner.replica.identity().progress(),
         }
     }

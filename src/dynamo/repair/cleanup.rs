@@ -22,7 +22,7 @@ use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{BucketFn, Place, Replica, name_of};
+use crate::dynamo::replica::{BucketFn, Place, Replica, StrandedKeys, name_of};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
@@ -209,7 +209,7 @@ impl CleanupWorker {
             let Some((id, generation)) = name_of(&stored) else { continue };
             let settings = snapshot.newest().settings(&id.bucket);
             // The purge worker keeps the stranded keys among these, and then deletes them.
-            if settings.replaced_generations().contains(&generation) {
+            if StrandedKeys(&self.replica).sources(&id.bucket, settings).iter().any(|it| it.generation == generation) {
                 continue;
             }
             // Objects of a purged or deleted bucket need no handoff.

@@ -815,7 +815,7 @@ fn local_store_error(error: ReplicaError) -> DeliveryError {
     DeliveryError::Key(format!("cannot store a hinted object on this node: {error}"))
 }
 
-/// Keeps the value of a hint from an old generation, if the bucket's creation ended that generation.
+/// Keeps the value of a hint from an old generation, if this node missed the end of that generation.
 async fn keep_if_stranded(
     replica: &Replica,
     settings: &BucketSettings,
@@ -823,8 +823,12 @@ async fn keep_if_stranded(
     generation: u64,
     hint: &Hint,
 ) -> Result<(), ReplicaError> {
-    if let Some(kept) = hint.kept.as_ref().filter(|_| settings.replaced_generations().contains(&generation)) {
-        StrandedKeys(replica).keep(id.clone(), kept.record.clone()).await?;
+    let Some(kept) = &hint.kept else { return Ok(()) };
+    let stranded = StrandedKeys(replica);
+    for source in stranded.sources(&id.bucket, settings) {
+        if source.generation == generation {
+            stranded.keep(source, id.clone(), kept.record.clone()).await?;
+        }
     }
     Ok(())
 }

@@ -131,6 +131,8 @@ impl Purger {
         if snapshot.view().own().ack < layout.version() || self.completed_layout == layout.version() {
             return Ok(());
         }
+        // An operator waits for these, and deleting is slow.
+        StrandedKeys(&self.replica).keep_isolated_writes(layout).await?;
         let due = self.pending_buckets(layout).await?;
         let left = &self.metrics.replica.purging;
         left.set(i64::try_from(due.len()).unwrap_or(i64::MAX));
@@ -176,7 +178,7 @@ impl Purger {
             if bucket.parent().is_none() {
                 let stranded = StrandedKeys(&self.replica);
                 self.replica
-                    .retry_if_overloaded(|| stranded.keep_partition(partition, bucket, layout.settings(bucket)))
+                    .retry_if_overloaded(|| stranded.keep_hidden(partition, bucket, layout.settings(bucket)))
                     .await?;
             }
             let mut next = Some(PurgeCursor::default());

@@ -10,10 +10,12 @@ use super::place::Place;
 use super::shard::{Loaded, Shard};
 use super::{Claim, ReplicaError, WriteFailure};
 use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
-use crate::protocol::causality::{self, Fingerprint, MergeRules, NodeClock, Object, digest_of_record, encode_object};
+use crate::protocol::causality::{
+    self, Fingerprint, MergeRules, NodeClock, Object, Payload, digest_of_record, encode_object,
+};
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Digest, Mono, Stamp, StoreId};
+use crate::protocol::types::{Digest, Mono, Stamp, StoreId, Wall};
 
 /// A client write that this node is to assign a version (dot) and store.
 #[derive(Clone, Debug)]
@@ -124,6 +126,15 @@ impl Shard {
         self.charge_space(write.record.len());
     }
 
+    /// Reads the wall clock. An update of a counter, set or map removes what has expired, so it needs a right one (I-CLOCK).
+    fn time_of_write(&self, local: &Object, payload: &Payload) -> Result<Wall, ReplicaError> {
+        if Command::data_type_of(payload).is_none() || !local.has_expiry() {
+            return Ok(self.env.clock.wall());
+        }
+        let time = self.identity.clock().time();
+        time.is_right().then_some(time.wall).ok_or(ReplicaError::Barred(WriteBlockReason::ClockDrift))
+    }
+
     /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's
     /// ownership ID if this node is a fallback.
     pub(super) fn assign_version(
@@ -163,7 +174,8 @@ impl Shard {
             self.era = minter.era;
             self.clock = NodeClock::starting_after(minter.clock_base);
         }
-        let wall = self.env.clock.wall();
+        let wall = self.time_of_write(local, &write.payload)?;
+        self.isolated_writes.mark(self, place, wall)?;
         let reading = self.clock.next(wall);
         if minter.lease.needs_renewal(reading, wall) {
             minter.lease = self.identity.extend_lease(minter.era, reading, wall).map_err(|failed| {

@@ -1,72 +1,81 @@
-//! Tracks whether this node's wall clock is confirmed accurate, which is required to remove expired data.
-//!
-//! The clock is compared with the other members' every half second, and a confirmation lasts a few seconds. A clock
-//! step, detected against the monotonic clock, voids it at once. New confirmations are then briefly ignored, because
-//! their samples may predate the step.
+//! Keeps the verdict on this node's wall clock, and voids it as soon as that clock steps against the monotonic one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::platform::env::Clock;
+use crate::protocol::causality::clock_verdict::{ClockVerdict, ClusterTime};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
-/// Time for which a clock confirmation is valid.
+/// Time for which a majority's confirmation allows a node to drop expired data.
 const CONFIRMATION_TTL: Duration = Duration::from_secs(5);
-/// Time for which confirmations are ignored after a clock step. Exceeds the timeout of a clock sample request.
-const IGNORE_AFTER_STEP: Duration = Duration::from_secs(1);
-/// The smallest change that counts as a step of a clock that is not confirmed.
-const UNCONFIRMED_STEP: Duration = Duration::from_millis(250);
+/// A smaller step could be a delay between reading the two clocks.
+const MIN_STEP: Duration = Duration::from_millis(50);
 
-/// The latest confirmation of the wall clock's accuracy.
-#[derive(Debug, Default)]
-pub(super) struct ClockStatus {
-    confirmation: Mutex<Option<ClockConfirmation>>,
-    ignore_until: Mutex<Mono>,
-}
-
-/// Both clock readings at the time of a confirmation, and how far they may diverge before it is void.
+/// Simultaneous readings of both clocks.
 #[derive(Clone, Copy, Debug)]
-struct ClockConfirmation {
-    mono: Mono,
-    wall: Wall,
-    within: Duration,
-    /// `false` if the clock was wrong or unknown. The readings then only serve to detect its correction.
-    is_accurate: bool,
+pub(crate) struct ClockPair {
+    pub(crate) mono: Mono,
+    pub(crate) wall: Wall,
 }
 
-impl ClockConfirmation {
-    fn matches_clock(&self, now: Mono, wall: Wall) -> bool {
-        let apart = (self.wall + now.since(self.mono)).0.abs_diff(wall.0);
-        u128::from(apart) <= self.within.as_millis()
+impl ClockPair {
+    pub(crate) fn read(clock: &dyn Clock) -> Self {
+        Self { mono: clock.now(), wall: clock.wall() }
     }
+
+    /// Returns the milliseconds that the wall clock has gained since `earlier`, or `None` if it has stepped by more than
+    /// `limit`.
+    pub(crate) fn gain_since(self, earlier: Self, limit: Duration) -> Option<i64> {
+        let lead = |pair: Self| i128::from(pair.wall.0) - i128::from(pair.mono.0 / 1000);
+        let gain = lead(self) - lead(earlier);
+        i64::try_from(gain).ok().filter(|_| gain.unsigned_abs() <= limit.max(MIN_STEP).as_millis())
+    }
+}
+
+/// A verdict, and the conditions under which it holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Judgement {
+    pub(crate) verdict: ClockVerdict,
+    pub(crate) is_by_majority: bool,
+    pub(crate) at: ClockPair,
+    /// The largest step that leaves the verdict valid.
+    pub(crate) limit: Duration,
+}
+
+/// The latest judgement of the wall clock.
+pub(crate) struct ClockStatus {
+    clock: Arc<dyn Clock>,
+    latest: Mutex<Option<Judgement>>,
 }
 
 impl ClockStatus {
-    /// Records that the wall clock is accurate to `within`. `None` means wrong or unknown.
-    pub(super) fn confirm(&self, within: Option<Duration>, now: Mono, wall: Wall) {
-        let mut confirmation = self.confirmation.lock();
-        let mut ignore_until = self.ignore_until.lock();
-        if confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall)) {
-            *ignore_until = now + IGNORE_AFTER_STEP;
-        }
-        let is_accurate = within.is_some() && now >= *ignore_until;
-        *confirmation =
-            Some(ClockConfirmation { mono: now, wall, within: within.unwrap_or(UNCONFIRMED_STEP), is_accurate });
+    pub(super) fn new(clock: &Arc<dyn Clock>) -> Self {
+        Self { clock: Arc::clone(clock), latest: Mutex::default() }
     }
 
-    /// Returns whether the clock was stepped so recently that the comparison with other members may not show it yet.
-    pub(super) fn has_stepped(&self, now: Mono, wall: Wall) -> bool {
-        let confirmation = self.confirmation.lock();
-        confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall))
-            || now < *self.ignore_until.lock()
+    pub(crate) fn set(&self, judgement: Judgement) {
+        *self.latest.lock() = Some(judgement);
     }
 
-    /// Returns whether the latest confirmation is still valid at these clock readings.
-    pub(super) fn is_confirmed(&self, now: Mono, wall: Wall) -> bool {
-        let confirmation = *self.confirmation.lock();
-        confirmation.is_some_and(|confirmation| {
-            confirmation.is_accurate
-                && now.since(confirmation.mono) <= CONFIRMATION_TTL
-                && confirmation.matches_clock(now, wall)
+    /// Returns the latest judgement, unless the clock has stepped since.
+    pub(crate) fn judgement(&self, now: ClockPair) -> Option<Judgement> {
+        self.latest.lock().filter(|latest| now.gain_since(latest.at, latest.limit).is_some())
+    }
+
+    pub(crate) fn time(&self) -> ClusterTime {
+        let now = ClockPair::read(&*self.clock);
+        ClusterTime { wall: now.wall, verdict: self.judgement(now).map_or(ClockVerdict::Unknown, |it| it.verdict) }
+    }
+
+    /// Returns whether a majority has recently found the clock right.
+    pub(super) fn is_confirmed(&self) -> bool {
+        let now = ClockPair::read(&*self.clock);
+        self.judgement(now).is_some_and(|latest| {
+            latest.verdict == ClockVerdict::Right
+                && latest.is_by_majority
+                && now.mono.since(latest.at.mono) <= CONFIRMATION_TTL
         })
     }
 }
@@ -74,46 +83,41 @@ impl ClockStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::platform::env::BoxFuture;
 
-    const WITHIN: Option<Duration> = Some(Duration::from_millis(250));
+    /// The monotonic and the wall time in milliseconds.
+    struct ManualClock(Mutex<(u64, u64)>);
 
-    fn at(ms: u64) -> Mono {
-        Mono(ms * 1000)
+    impl Clock for ManualClock {
+        fn now(&self) -> Mono {
+            Mono(self.0.lock().0 * 1000)
+        }
+
+        fn wall(&self) -> Wall {
+            Wall(self.0.lock().1)
+        }
+
+        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::pending())
+        }
     }
 
     #[test]
-    fn confirmation_lasts_until_timeout_or_clock_step() {
-        let trust = ClockStatus::default();
-        assert!(!trust.is_confirmed(at(0), Wall(0)), "not confirmed yet");
-        trust.confirm(WITHIN, at(1000), Wall(50_000));
-        assert!(trust.is_confirmed(at(1000), Wall(50_000)) && trust.is_confirmed(at(3000), Wall(52_000)));
-        assert!(trust.is_confirmed(at(3000), Wall(52_250)) && trust.is_confirmed(at(3000), Wall(51_750)));
-        assert!(
-            !trust.is_confirmed(at(3000), Wall(52_251)) && !trust.is_confirmed(at(3000), Wall(51_749)),
-            "the clock was stepped"
-        );
-        assert!(!trust.is_confirmed(at(6001), Wall(55_001)), "the confirmation expired");
-        trust.confirm(None, at(3500), Wall(52_500));
-        assert!(!trust.is_confirmed(at(3500), Wall(52_500)));
-    }
-
-    #[test]
-    fn correcting_a_wrong_clock_is_a_step() {
-        let trust = ClockStatus::default();
-        trust.confirm(None, at(1000), Wall(86_450_000));
-        assert!(!trust.has_stepped(at(1100), Wall(86_450_100)));
-        assert!(trust.has_stepped(at(1100), Wall(50_100)));
-    }
-
-    #[test]
-    fn confirmation_just_after_a_clock_step_is_ignored() {
-        let trust = ClockStatus::default();
-        trust.confirm(WITHIN, at(1000), Wall(50_000));
-        trust.confirm(WITHIN, at(1500), Wall(86_450_500));
-        assert!(!trust.is_confirmed(at(1500), Wall(86_450_500)), "the samples predate the step");
-        trust.confirm(WITHIN, at(2000), Wall(86_451_000));
-        assert!(!trust.is_confirmed(at(2100), Wall(86_451_100)), "the samples may have been in flight during the step");
-        trust.confirm(WITHIN, at(2500), Wall(86_451_500));
-        assert!(trust.is_confirmed(at(2600), Wall(86_451_600)), "the samples were taken after the step");
+    fn verdict_lasts_until_a_step_and_confirmation_also_times_out() {
+        let clock = Arc::new(ManualClock(Mutex::new((1000, 50_000))));
+        let status = ClockStatus::new(&(Arc::clone(&clock) as Arc<dyn Clock>));
+        let is_right_and_confirmed = |mono, wall| {
+            *clock.0.lock() = (mono, wall);
+            (status.time().is_right(), status.is_confirmed())
+        };
+        assert_eq!(is_right_and_confirmed(1000, 50_000), (false, false));
+        let at = ClockPair::read(&*clock);
+        let limit = Duration::from_millis(250);
+        status.set(Judgement { verdict: ClockVerdict::Right, is_by_majority: true, at, limit });
+        assert_eq!(is_right_and_confirmed(3000, 52_250), (true, true));
+        assert_eq!(is_right_and_confirmed(3000, 51_750), (true, true));
+        assert_eq!(is_right_and_confirmed(3000, 52_251), (false, false));
+        assert_eq!(is_right_and_confirmed(3000, 51_749), (false, false));
+        assert_eq!(is_right_and_confirmed(6001, 55_001), (true, false));
     }
 }

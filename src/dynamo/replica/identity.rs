@@ -18,9 +18,10 @@ use bytes::Bytes;
 use tracing::{info, warn};
 
 use super::census;
-use super::clock_status::ClockStatus;
+use super::clock_status::{ClockPair, ClockStatus, Judgement};
 use crate::platform::env::Env;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::causality::clock_verdict::ClockVerdict;
 use crate::protocol::causality::{PreviousRun, StartupDecision, TimestampLease, actor_of};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::{Mutex, RwLock};
@@ -93,7 +94,9 @@ impl fmt::Display for WriteBlockReason {
             Self::Stopping => "it is stopping",
             Self::Impostor => "another process is using its store ID",
             Self::Starting => "it has just started and is checking with its peers that its data directory is current",
-            Self::ClockDrift => "its clock differs too much from the other members' clocks",
+            Self::ClockDrift => {
+                "its clock differs too much from the other members' clocks, or they have not confirmed it"
+            }
             Self::WentBack => "its data directory was rolled back and recovery is in progress",
         })
     }
@@ -240,7 +243,7 @@ impl Identity {
             known_progress: AtomicU64::new(progress),
             progress_advanced_at: AtomicU64::new(0),
             write_blocks: AtomicU8::new(WriteBlockReason::Starting as u8),
-            clock_status: ClockStatus::default(),
+            clock_status: ClockStatus::new(&env.clock),
             settled: AtomicBool::new(false),
             env: env.clone(),
             storage,
@@ -306,18 +309,22 @@ impl Identity {
 
     /// Records that the wall clock is within `within` of a majority of members. `None` means wrong or unknown.
     pub fn confirm_clock(&self, within: Option<Duration>) {
-        self.clock_status.confirm(within, self.env.clock.now(), self.env.clock.wall());
+        self.clock_status.set(Judgement {
+            verdict: within.map_or(ClockVerdict::Unknown, |_| ClockVerdict::Right),
+            is_by_majority: within.is_some(),
+            at: ClockPair::read(&*self.env.clock),
+            limit: within.unwrap_or_default(),
+        });
     }
 
-    /// Returns whether the wall clock was just stepped, and has not been compared with the other members' since.
-    pub(crate) fn has_clock_stepped(&self) -> bool {
-        self.clock_status.has_stepped(self.env.clock.now(), self.env.clock.wall())
+    pub(crate) const fn clock(&self) -> &ClockStatus {
+        &self.clock_status
     }
 
     /// Returns whether the wall clock was recently confirmed and may be used to expire data.
     #[must_use]
     pub fn is_clock_confirmed(&self) -> bool {
-        self.clock_status.is_confirmed(self.env.clock.now(), self.env.clock.wall())
+        self.clock_status.is_confirmed()
     }
 
     /// Returns whether the hybrid logical clock started further ahead of the wall clock than the lease plus the drift

@@ -33,6 +33,7 @@ mod hints;
 mod identity;
 mod index;
 mod ingest;
+mod isolated_writes;
 mod leaves;
 mod list;
 mod maintenance;
@@ -78,6 +79,7 @@ pub(crate) use census::Size;
 pub(crate) use claim::Claim;
 pub(crate) use client_write::WriteConditions;
 pub use client_write::{ClientWriteRequest, VersionedWrite};
+pub(crate) use clock_status::{ClockPair, Judgement};
 pub(crate) use conflict_log::{ConflictLog, Predecessors};
 pub(crate) use delete::PurgeCursor;
 pub use delete::{BucketFn, DigestPage};
@@ -89,6 +91,7 @@ pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStat
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
 pub(crate) use ingest::{PageLoader, Pages};
+pub(crate) use isolated_writes::{ISOLATED_AFTER, IsolatedWrites};
 pub(crate) use list::RangeQuery;
 pub use list::{Listing, LocalListEntry, LocalListQuery};
 pub(crate) use mergeable::WriteFailure;
@@ -183,6 +186,7 @@ struct Inner {
     readers: Readers,
     /// Number of digest reads that missed the caches.
     digest_misses: AtomicU32,
+    isolated_writes: IsolatedWrites,
     buggify: Buggify,
     clock: Arc<dyn Clock>,
     expiry_grace: Duration,
@@ -241,6 +245,7 @@ impl Replica {
         let health = Arc::new(Health::open(&*storage, options.reserve)?);
         check_power_loss(&*storage, &health, &identity, options)?;
         let stranded = stranded::load(&*storage)?;
+        let isolated_writes = IsolatedWrites::load(&*storage)?;
         let recorded = class::load_classes(&*storage)?;
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
@@ -276,6 +281,7 @@ impl Replica {
             shard.gc_states = Arc::clone(&books);
             shard.census = Arc::clone(&census);
             shard.conflicts = conflicts.clone();
+            shard.isolated_writes = isolated_writes.clone();
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
@@ -322,6 +328,7 @@ impl Replica {
                 next_keys,
                 indexes,
                 stranded,
+                isolated_writes,
                 metrics: Arc::clone(metrics),
                 queues,
                 queue_memory,
@@ -356,6 +363,10 @@ impl Replica {
     #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.inner.identity
+    }
+
+    pub(crate) fn isolated_writes(&self) -> &IsolatedWrites {
+        &self.inner.isolated_writes
     }
 
     /// Returns the health state, which tracks unsynced partitions and quarantined keys.

@@ -218,6 +218,7 @@ pub(super) struct Shard {
     pub(super) gc_states: Arc<GcStates>,
     pub(super) census: Arc<Census>,
     pub(super) conflicts: ConflictLog,
+    pub(super) isolated_writes: super::IsolatedWrites,
     pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
@@ -263,6 +264,7 @@ impl Shard {
             gc_states: Arc::default(),
             census: Arc::default(),
             conflicts: ConflictLog::default(),
+            isolated_writes: Default::default(),
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
@@ -616,7 +618,7 @@ impl Shard {
             self.charge_space(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
-        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.env.clock.wall()))
+        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.identity.clock().time().estimate()))
     }
 
     /// Counts and logs dots that appeared with two different values.

@@ -1,5 +1,5 @@
-//! Stores stranded keys: values that a bucket's creation has hidden, because its check could not reach this node,
-//! and those of hints that a rollback has made undeliverable.
+//! Stores stranded keys: values that a bucket's creation or purge has hidden because it could not reach this node, and
+//! those of hints that a rollback has made undeliverable.
 //!
 //! The workers that delete old generations copy such values to [`Keyspace::Meta`] first, where no repair or layout change
 //! touches them. They stay until an operator discards them. A copy needs no flush, because the log has it before the delete.
@@ -15,11 +15,12 @@ use tracing::warn;
 use super::class::bucket_prefix;
 use super::shard::Shard;
 use super::{Replica, ReplicaError, name_of};
+use crate::kv::{SiblingView, payload_of, views};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::causality::{MergeRules, Object, decode_object, encode_object};
-use crate::protocol::ring::BucketSettings;
+use crate::protocol::causality::{MergeRules, Object, Payload, decode_object, encode_object};
+use crate::protocol::ring::{BucketSettings, Layout};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, ObjectId, PartitionId};
+use crate::protocol::types::{Bucket, ObjectId, PartitionId, Wall};
 
 /// A record has the key `stranded/BUCKET/KEY`.
 const PREFIX: &[u8] = b"stranded/";
@@ -36,6 +37,20 @@ pub(super) enum Export {
 }
 
 pub(super) type StrandedBuckets = Arc<Mutex<BTreeMap<Bucket, Export>>>;
+
+/// An old generation of a bucket that may have values to keep.
+#[derive(Clone, Copy)]
+pub(crate) struct Source {
+    pub(crate) generation: u64,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy)]
+enum Cause {
+    Creation,
+    /// This node wrote to the generation from this time on, without knowing whether it had ended.
+    IsolatedSince(Wall),
+}
 
 /// Keys and their records, in byte order.
 #[derive(Default)]
@@ -110,13 +125,23 @@ pub(super) fn load(storage: &dyn Storage) -> Result<StrandedBuckets, StorageErro
     }
 }
 
+/// Converts an object to its visible values. The same key of another generation may be stranded too, and may be of another
+/// kind, so each must remain as a sibling. So must two states of a counter, set or map, whose values cannot be merged.
+fn detach(object: &Object, generation: u64, now: Wall) -> Object {
+    let state = if object.is_mergeable() { u128::from_be_bytes(object.digest().0) as u64 } else { 0 };
+    let payload = |view: SiblingView| {
+        (view.dot, Payload { expires_at: view.expires_at, ..payload_of(view.value, view.written_at) })
+    };
+    object.detached(state ^ !generation, views(object, now).into_iter().map(payload))
+}
+
 fn advance(buckets: &StrandedBuckets, bucket: &Bucket, from: Export, to: Export) {
     if let Some(export) = buckets.lock().get_mut(bucket).filter(|export| **export == from) {
         *export = to;
     }
 }
 
-fn commit(shard: &Shard, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
+pub(super) fn commit(shard: &Shard, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
     shard.storage.commit(batch, durability).map(drop).map_err(|error| {
         shard.enter_read_only(&error);
         ReplicaError::ReadOnly(error.to_string())
@@ -128,29 +153,64 @@ fn commit(shard: &Shard, batch: Batch, durability: Durability) -> Result<(), Rep
 pub(crate) struct StrandedKeys<'a>(pub(crate) &'a Replica);
 
 impl StrandedKeys<'_> {
+    /// Returns the buckets that have stranded keys, or are about to.
     pub(crate) fn buckets(self) -> Vec<Bucket> {
-        self.0.inner.stranded.lock().keys().cloned().collect()
+        let mut buckets = self.0.isolated_writes().pending_buckets();
+        buckets.extend(self.0.inner.stranded.lock().keys().cloned());
+        buckets.into_iter().collect()
+    }
+
+    /// Returns the old generations of a bucket with these `settings` that may have values to keep.
+    pub(crate) fn sources(self, bucket: &Bucket, settings: &BucketSettings) -> Vec<Source> {
+        let replaced = settings.replaced_generations().into_iter().map(|generation| (generation, Cause::Creation));
+        let marked = self.0.isolated_writes().ended_generations(bucket, settings.generation);
+        let marked = marked.into_iter().map(|(generation, since)| (generation, Cause::IsolatedSince(since)));
+        replaced.chain(marked).map(|(generation, cause)| Source { generation, cause }).collect()
     }
 
     /// Keeps the values of a partition that the creation of a bucket with these `settings` has hidden.
-    pub(crate) async fn keep_partition(
+    pub(crate) async fn keep_hidden(
         self,
         partition: PartitionId,
         bucket: &Bucket,
         settings: &BucketSettings,
     ) -> Result<(), ReplicaError> {
+        let mut sources = self.sources(bucket, settings);
+        sources.retain(|source| matches!(source.cause, Cause::Creation));
+        self.keep_partition(partition, bucket, &sources).await
+    }
+
+    /// Keeps the values that this node wrote in isolation to the generations that `layout` has ended.
+    pub(crate) async fn keep_isolated_writes(self, layout: &Layout) -> Result<(), ReplicaError> {
+        for bucket in self.0.isolated_writes().pending_buckets() {
+            let settings = layout.settings(&bucket);
+            let sources = self.sources(&bucket, settings);
+            for partition in layout.grid().partitions() {
+                self.0.retry_if_overloaded(|| self.keep_partition(partition, &bucket, &sources)).await?;
+            }
+            self.0.isolated_writes().set_kept(&bucket, settings.generation);
+        }
+        Ok(())
+    }
+
+    async fn keep_partition(
+        self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        sources: &[Source],
+    ) -> Result<(), ReplicaError> {
         let start_of =
             |generation: u64| Bytes::from([&bucket_prefix(partition, bucket)[..], &generation.to_be_bytes()].concat());
-        for generation in settings.replaced_generations() {
-            let mut next = Some(start_of(generation));
+        'sources: for &source in sources {
+            let mut next = Some(start_of(source.generation));
             while let Some(after) = next.take() {
-                let end = start_of(generation + 1);
+                let end = start_of(source.generation + 1);
                 let read = move |storage: &dyn Storage| RecordPage::read_objects(storage, &after, &end);
                 let page = self.0.run_read(partition, read).await??;
                 for (stored, record) in page.records {
                     let Some((id, _)) = name_of(&stored) else { continue };
-                    if !self.keep(id, record).await? {
-                        return Ok(());
+                    if !self.keep(source, id, record).await? {
+                        continue 'sources;
                     }
                     next = page.has_more.then_some(stored);
                 }
@@ -159,19 +219,23 @@ impl StrandedKeys<'_> {
         Ok(())
     }
 
-    /// Keeps a record of a replaced generation, if it has a value. Returns `false` if the record shows that a purge ended
-    /// its generation instead.
-    pub(crate) async fn keep(self, id: ObjectId, record: Bytes) -> Result<bool, ReplicaError> {
+    /// Keeps a record of the `source`, if it has a value to keep. Returns `false` if no record of the source can have one.
+    pub(crate) async fn keep(self, source: Source, id: ObjectId, record: Bytes) -> Result<bool, ReplicaError> {
         let Ok(object) = decode_object(record) else { return Ok(true) };
-        if object.is_register() || object.is_mergeable() {
-            return Ok(false);
+        match source.cause {
+            // A purge has ended this generation, and not the creation.
+            Cause::Creation if object.is_register() || object.is_mergeable() => Ok(false),
+            Cause::IsolatedSince(since) if object.greatest_stamp().unwrap_or_default().wall() < since => Ok(true),
+            _ => {
+                let now = self.0.identity().clock().time().earliest();
+                self.keep_object(id, detach(&object, source.generation, now)).await.map(|()| true)
+            }
         }
-        self.keep_object(id, object).await.map(|()| true)
     }
 
     /// Keeps an object of any kind, if it has a value.
     pub(crate) async fn keep_object(self, id: ObjectId, mut object: Object) -> Result<(), ReplicaError> {
-        if !object.is_live(self.0.inner.clock.wall()) {
+        if !object.is_live(self.0.identity().clock().time().earliest()) {
             return Ok(());
         }
         let buckets = Arc::clone(&self.0.inner.stranded);

@@ -15,6 +15,7 @@ use crate::dynamo::replica::{ClientWriteRequest, Phase, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::env::bugs;
 use crate::platform::env::compute::compute;
+use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
@@ -151,19 +152,15 @@ impl<'a> Batch<'a> {
             Some(adopted) => adopted,
             None => self.prepare(&located, &requirement).await?,
         };
+        let time = proposer.inner.peers.clock().settled(time_left(self.deadline, proposer.inner.env.clock.now())).await;
         self.operations.iter().try_for_each(|queued| proposer.check_not_stale(&queued.plan))?;
-        // A round expires values and idempotency keys, and the drift check has not compared the new time with the peers' yet.
-        if proposer.inner.replica.identity().has_clock_stepped() && proposer.inner.peers.clock_offset().is_some() {
-            let error = Error::refused(ErrorCode::NotServing, "this node's clock has just been stepped; retry");
-            return Err(proposer.coordinator().with_retry_after(error).into());
-        }
         let attempt = proposer.inner.env.entropy.u64();
         let gc_epoch = proposer.inner.replica.epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.
         if gc_epoch.layout() != located.version() {
             return Err(RoundError::Retry(proposer.coordinator().client_error(&ReplicaError::Syncing)));
         }
-        let (proposal, results) = self.execute(&located, &adopted, attempt, gc_epoch).await?;
+        let (proposal, results) = self.execute(&located, &adopted, attempt, gc_epoch, time).await?;
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         proposer.inner.metrics.atomic.proposals.inc();
@@ -212,6 +209,7 @@ impl<'a> Batch<'a> {
         adopted: &Adopted,
         attempt: u64,
         gc_epoch: Epoch,
+        time: ClusterTime,
     ) -> Result<(Payload, Vec<Applied>), RoundError> {
         let inner = &self.proposer.inner;
         if !std::mem::replace(&mut self.is_claimed, true) {
@@ -224,7 +222,8 @@ impl<'a> Batch<'a> {
             }
         }
         let moment = Moment {
-            now: inner.env.clock.wall(),
+            now: time.estimate(),
+            is_time_known: time.known().is_some(),
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
             version_floor: match is_restored(located.snapshot.newest().cluster()) {
                 true => {
@@ -246,6 +245,10 @@ impl<'a> Batch<'a> {
             let state =
                 Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
             let is_heavy = operations.clone().any(|(operation, _)| operation.is_heavy(state.entry.as_ref()));
+            let uses_expiry = || state.clone().uses_expiry(operations.clone(), moment, &loader.pages);
+            if !moment.is_time_known && compute(is_heavy, uses_expiry).await {
+                return Err(Error::unconfirmed_clock().into());
+            }
             let executed =
                 compute(is_heavy, || self.attempts.next(state, operations.clone(), attempt, moment, &loader.pages))
                     .await;

@@ -60,7 +60,7 @@ impl Proposer {
         if object.is_locked() && !is_peek && !env.buggify.injects(Bug::ReadPassesLock) {
             return Err(any_ballot);
         }
-        let may_have_expired = |expires_at| expires_at <= env.clock.wall() || !self.has_trusted_clock();
+        let may_have_expired = |expires_at| self.inner.peers.clock().now().known().is_none_or(|now| expires_at <= now);
         if state.entry.as_ref().and_then(|entry| entry.expires_at).is_some_and(may_have_expired) {
             if env.buggify.breaks(bugs::READ_HIDES_EXPIRED) {
                 return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
@@ -103,9 +103,5 @@ impl Proposer {
             .compare_owners(located.clone(), requirements, HintReplies::default(), &options, began, deadline)
             .await
             .ok()
-    }
-
-    fn has_trusted_clock(&self) -> bool {
-        !matches!(self.inner.peers.clock_offset(), Some((_, true)))
     }
 }

@@ -132,7 +132,11 @@ impl Proposer {
     fn mark_as_retry(&self, plan: &mut Cow<'_, AtomicPlan>, age: Duration) {
         let env = &self.inner.env;
         if plan.operation.idempotency.is_some() && !env.buggify.injects(Bug::IgnoreRetryAge) {
-            let first = FirstAttempt::of_age(age, env.clock.wall(), self.inner.replica.max_clock_drift());
+            let first = FirstAttempt::of_age(
+                age,
+                self.inner.peers.clock().now().estimate(),
+                self.inner.replica.max_clock_drift(),
+            );
             plan.to_mut().operation.first_attempt.get_or_insert(first);
         }
     }
@@ -185,7 +189,7 @@ impl Proposer {
             explain: plan.explain,
             min_ballot: min_ballot.0,
             needs_proposal: self.coordinator().is_synced_owner(located),
-            abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.env.clock.wall() + budget).0),
+            abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.peers.clock().now().estimate() + budget).0),
         };
         let call = match phase_of(plan) {
             Some(phase) => self.inner.steps.send(proposer, phase, message, budget),
@@ -243,7 +247,7 @@ impl Proposer {
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         self.coordinator().check_sender(&caller.hello)?;
         // After a pause, the history may no longer hold the retry that another proposer has applied.
-        if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.env.clock.wall()) {
+        if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.peers.clock().now().estimate()) {
             let detail = "by this node's clock, the request arrived after its deadline";
             return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
         }

@@ -140,9 +140,10 @@ impl Cache {
         deadline: Mono,
     ) -> Result<Applied, Error> {
         if operation.step().is_some_and(Step::is_on_slot) {
-            return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.env.clock.wall()));
+            return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.peers.clock().now().estimate()));
         }
         let required = Required::new(target, level)?;
+        self.peers.clock().settled(deadline.since(self.env.clock.now())).await;
         // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
         let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
             && self.table.peek(target).is_none()
@@ -188,12 +189,14 @@ impl Cache {
     ) -> Result<(Applied, Option<Delivery>), Error> {
         let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
         let _one_at_a_time = stripe.lock();
-        let (now, wall) = (self.env.clock.now(), self.env.clock.wall());
+        let now = self.env.clock.now();
+        let time = self.peers.clock().now();
+        let wall = time.estimate();
         let stored = self.table.peek_as_use(target);
         let nothing = CacheRecord::default();
         let record = stored.as_ref().map_or(&nothing, |entry| &entry.record);
         let current = entry_of(record).filter(|_| stored.as_ref().is_some_and(|entry| entry.is_fresh(now)));
-        let current = current.filter(|entry| !entry.is_expired(wall));
+        let current = current.filter(|entry| !entry.is_expired(time.earliest()));
         let unchanged = |output| result_of(output, record, current.as_ref());
 
         let request = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));

@@ -202,7 +202,8 @@ impl Cache {
             LeaseUpdate::Absent => Some((None, bucket.ttl)),
             LeaseUpdate::Renew | LeaseUpdate::Release => None,
         };
-        let record = loaded.map(|(value, ttl)| bucket.with_lifetimes(record_of(value, self.env.clock.wall()), ttl));
+        let record = loaded
+            .map(|(value, ttl)| bucket.with_lifetimes(record_of(value, self.peers.clock().now().estimate()), ttl));
         let message = UpdateLease { key: target.to_wire(), lease: lease.load, renew, record };
         if lease.grantor == self.me {
             self.update_lease_here(&target, message);

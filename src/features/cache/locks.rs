@@ -38,8 +38,14 @@ impl TransactionState {
 
     pub(super) fn apply_to_slot(&self, id: ObjectId, operation: &Operation, now: Wall) -> Applied {
         // The time keeps a slot's version from repeating after its owner has changed.
-        let moment =
-            Moment { now, gc_epoch: 0, version_floor: now.0, idempotency_window: Duration::ZERO, keeps_expired: false };
+        let moment = Moment {
+            now,
+            gc_epoch: 0,
+            version_floor: now.0,
+            idempotency_window: Duration::ZERO,
+            is_time_known: true,
+            keeps_expired: false,
+        };
         let mut slots = self.slots.lock();
         slots
             .entry(id)

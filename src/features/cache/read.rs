@@ -230,7 +230,8 @@ impl Cache {
         self.count(outcome);
         let nothing = CacheRecord::default();
         let (record, age_ms) = entry.map_or((&nothing, 0), |entry| (&entry.record, entry.age_ms(now)));
-        let expires_at = self.env.clock.wall() + Duration::from_millis(record.ttl_ms.saturating_sub(age_ms));
+        let expires_at =
+            self.peers.clock().now().estimate() + Duration::from_millis(record.ttl_ms.saturating_sub(age_ms));
         CacheRead {
             answer: answer_of(record, expires_at, bucket.counted(partition, 1)),
             status: Some(CacheStatus { outcome, age: Duration::from_millis(age_ms) }),

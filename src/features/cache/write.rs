@@ -15,6 +15,7 @@ use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
 use crate::platform::env::bugs;
+use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Digest, Key, Mono, ObjectId, Wall};
 
@@ -28,6 +29,16 @@ fn request_hash(target: &Target, idempotency_key: &[u8], value: Option<&Value>) 
     (u128::from_le_bytes(request.0) ^ u128::from_le_bytes(fingerprint.0)) as u64
 }
 
+/// Fails in a region whose join was aborted, because no node there would keep the write.
+fn required_owners(target: &Target, level: Level) -> Result<Required, Error> {
+    let home = &target.bucket.region;
+    if target.bucket.layout().regions().all(|region| region != home) {
+        let detail = format!("no member in region {home:?} owns cache entries yet; use another region");
+        return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+    }
+    Required::new(target, level)
+}
+
 impl Cache {
     pub(crate) async fn write(
         self: &Arc<Self>,
@@ -37,12 +48,13 @@ impl Cache {
         options: &WriteOptions,
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
-        let (target, began, wall) = (Target::new(bucket, key), self.env.clock.now(), self.env.clock.wall());
+        let (target, began, wall) =
+            (Target::new(bucket, key), self.env.clock.now(), self.peers.clock().now().estimate());
         let ttl = options.ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?;
         let request = options.idempotency_key.as_ref().map(|key| request_hash(&target, key, value.as_ref()));
         let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), wall), ttl)).unwrap_or_default();
         self.table.check_size(&target, &record)?;
-        let required = Required::new(&target, options.w)?;
+        let required = required_owners(&target, options.w)?;
         if let Some(shortfall) = required.shortfall(|owner| !self.contacts.is_unreachable(owner))
             && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
         {
@@ -55,7 +67,7 @@ impl Cache {
         let current = self.bucket(&bucket.name).filter(|current| current.namespace == bucket.namespace);
         let bucket = current.as_ref().unwrap_or(bucket);
         let target = Target::new(bucket, key);
-        let required = Required::new(&target, options.w)?;
+        let required = required_owners(&target, options.w)?;
         let mut delivery = self.deliver(&target, &change, bucket.all_owners(target.partition), options.timeout);
         // An owner that used up the wait during the probe gets only as long as the others need.
         let wait = owner_wait(options.timeout);
@@ -102,7 +114,7 @@ impl Cache {
         first: FirstAttempt,
         records: impl IntoIterator<Item = &'a CacheRecord>,
     ) -> bool {
-        let now = self.env.clock.wall();
+        let now = self.peers.clock().now().estimate();
         let full = records.into_iter().filter(|record| record.requests.len() >= MAX_REQUESTS);
         // Versions are readings of a clock in microseconds, which all nodes follow.
         let age_ms = |written: u64| self.contacts.tick().saturating_sub(written) / 1000;

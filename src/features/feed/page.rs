@@ -87,7 +87,7 @@ impl PageBuilder<'_> {
         cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
         cursor.scan = scan.then(Bytes::new);
         let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
-        let by_time = LogPosition { offset: 0, time: feeds.peers.corrected_wall_time().0.saturating_sub(margin) };
+        let by_time = LogPosition { offset: 0, time: feeds.peers.clock().now().earliest().0.saturating_sub(margin) };
         let pages = self.read_logs(|store| {
             // The scan reads the old owners, so it cannot replace deferred entries.
             let is_deferred = scan
@@ -132,7 +132,7 @@ impl PageBuilder<'_> {
             r: Level::Quorum,
             timeout: self.time_left() / 2,
             trace: self.options.trace.map(|trace| trace.id),
-            now: self.feeds.peers.corrected_wall_time(),
+            now: self.feeds.peers.clock().now().earliest(),
         };
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
         let trusts_tombstones = self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);

@@ -19,6 +19,7 @@ use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Bug;
 use crate::platform::env::compute::compute;
+use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::types::lock::{Age, AttemptId, Lock};
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -101,7 +102,7 @@ impl<'a> Attempt<'a> {
         let registers = self.registers;
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
         let mut loader = PageLoader::new(&registers.transactor.proposer);
-        let mut view = self.new_view(&loader)?;
+        let mut view = self.new_view(&loader).await;
         let keys_loader = KeyLoader::new(registers, self.memory);
         loop {
             let need = compute(view.key_count() > HEAVY_KEYS, || view.next()).await?;
@@ -111,7 +112,7 @@ impl<'a> Attempt<'a> {
                 host.allow_locks(&registers.bucket, registers.deadline.at()).await.map_err(not_applied)?;
                 self.wait_at(gate).await?;
                 // The earlier holders have probably changed what is loaded.
-                view = self.new_view(&loader)?;
+                view = self.new_view(&loader).await;
                 continue;
             }
             match need {
@@ -142,20 +143,25 @@ impl<'a> Attempt<'a> {
                     keys_loader.peek(&mut view, keys, validate).await?;
                 }
                 Need::Pages => self.load_pages(&mut view, &mut loader).await?,
+                Need::Commit if view.sets_unconfirmed_expiry() => {
+                    return Err(Ended::Failed(Error::unconfirmed_clock()));
+                }
+                Need::Commit if view.now() == LONG_AGO => {
+                    view.run_again_at(registers.transactor.peers.clock().now().estimate())
+                }
                 Need::Commit => break,
             }
         }
         self.commit(view.into_writes()).await.map(|()| output)
     }
 
-    /// The view's time sets the expiry of values and receipts, so it must agree with the other members' clocks.
-    fn new_view(&self, loader: &PageLoader<'_>) -> Result<View, Error> {
-        let transactor = &self.registers.transactor;
-        if transactor.replica.identity().has_clock_stepped() {
-            return Err(Error::refused(ErrorCode::NotServing, "this node's clock has just been stepped; retry"));
-        }
-        Ok(View::new(transactor.peers.corrected_wall_time(), self.registers.isolation())
-            .with_pages(loader.pages.clone()))
+    /// The view's time sets the expiry of values and receipts. If it is unknown, a first run checks that no value gets one.
+    async fn new_view(&self, loader: &PageLoader<'_>) -> View {
+        let Registers { transactor, deadline, .. } = self.registers;
+        let time = transactor.peers.clock().settled(deadline.at().since(transactor.env.clock.now())).await;
+        let isolation = self.registers.isolation();
+        let is_cache = isolation == Isolation::Lock;
+        View::new(if is_cache { time.estimate() } else { time.earliest() }, isolation).with_pages(loader.pages.clone())
     }
 
     async fn load_pages(&self, view: &mut View, loader: &mut PageLoader<'_>) -> Result<(), Ended> {

@@ -156,6 +156,10 @@ pub(super) fn is_transient(error: &Error) -> bool {
     error.outcome != Outcome::NotApplied
         || matches!(
             error.code,
-            ErrorCode::WriteTimeout | ErrorCode::ReplicasFailed | ErrorCode::Overloaded | ErrorCode::NotServing
+            ErrorCode::WriteTimeout
+                | ErrorCode::ReplicasFailed
+                | ErrorCode::Overloaded
+                | ErrorCode::NotServing
+                | ErrorCode::ClockDrift
         )
 }

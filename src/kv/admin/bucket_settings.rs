@@ -1,4 +1,4 @@
-//! Gossiped bucket settings: consistency levels, limits and `blind_writes`. None of them affects safety, so they are
+//! Gossiped bucket settings: consistency levels, limits and `blind_writes`. Quorums overlap without them, so they are
 //! merged by last-writer-wins and need no consensus.
 //!
 //! Versions are ordered by bucket ID (a re-created bucket has a higher one), timestamp, author and encoded bytes. The

@@ -145,7 +145,7 @@ pub struct BucketView {
     pub generation: u64,
     /// Layout version these settings were read from.
     pub layout: u64,
-    /// Members that still use an older layout. Empty once the change is complete.
+    /// Members that may still use an older layout or older settings. Empty once the change is complete.
     pub waits_for: Vec<String>,
     /// Entity tag to send in `If-Match` when updating. Absent if the bucket is not configured.
     pub etag: Option<String>,
@@ -563,10 +563,42 @@ impl Precondition {
     }
 }
 
+/// The options of [`BucketAdmin::purge_bucket_with`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct PurgeOptions {
+    /// Whether to delete the bucket's settings too.
+    pub delete_settings: bool,
+    /// Whether to go on although unreachable members could acknowledge quorum writes. Such writes become stranded keys.
+    pub ignore_unreachable: bool,
+}
+
+impl PurgeOptions {
+    /// Sets whether to delete the bucket's settings too.
+    #[must_use]
+    pub const fn delete_settings(self, delete_settings: bool) -> Self {
+        Self { delete_settings, ..self }
+    }
+
+    /// Sets whether to go on without the unreachable members.
+    #[must_use]
+    pub const fn ignore_unreachable(self, ignore_unreachable: bool) -> Self {
+        Self { ignore_unreachable, ..self }
+    }
+}
+
 /// Bucket administration on a node.
 pub trait BucketAdmin: Send + Sync {
     /// Returns a bucket's overrides of the cluster defaults. Does not block.
     fn bucket_values(&self, bucket: &Bucket) -> BucketValues;
+    /// Returns what a request with this `timeout` must await before it uses [`Self::bucket_values`], if anything.
+    fn wait_for_settings<'a>(
+        &'a self,
+        _bucket: &'a Bucket,
+        _timeout: Duration,
+    ) -> Option<BoxFuture<'a, Result<(), Error>>> {
+        None
+    }
     /// Returns a bucket's effective settings, whether or not it is configured.
     fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error>;
     /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
@@ -633,7 +665,21 @@ pub trait BucketAdmin: Send + Sync {
             self.purge_bucket(bucket, timeout).await
         })
     }
-    /// Lists a page of the keys, with their values, that the bucket's creation hid on members it could not reach.
+    /// Purges or deletes a bucket if `guard` holds. The default implementation has no members to ignore.
+    fn purge_bucket_with(
+        &self,
+        bucket: Bucket,
+        options: PurgeOptions,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<BucketView, Error>> {
+        if options.delete_settings {
+            self.delete_bucket(bucket, guard, timeout)
+        } else {
+            self.purge_bucket_if(bucket, guard, timeout)
+        }
+    }
+    /// Lists a page of the keys, with their values, that a creation or purge hid on members it could not reach.
     fn stranded_keys(
         &self,
         _bucket: Bucket,

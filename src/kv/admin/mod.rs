@@ -34,7 +34,7 @@ pub use bucket_settings::{
 pub(crate) use buckets::LARGEST_MERGED_OBJECT;
 pub use buckets::{
     BucketAdmin, BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, LevelValue,
-    Precondition, READ_ONLY_FIELDS,
+    Precondition, PurgeOptions, READ_ONLY_FIELDS,
 };
 pub use cache_settings::CacheView;
 pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};

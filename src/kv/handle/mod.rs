@@ -207,7 +207,8 @@ impl<C> BucketHandle<C> {
     }
 
     /// Replaces the bucket's settings: unlike with [`ensure`](Self::ensure), most omitted ones revert to their defaults.
-    /// A change needs a majority of the members; repeating the settings that the node already has does not.
+    /// A change needs a majority of the members; repeating the settings that the node already has does not, unless they name
+    /// `protected`. Such a call changes nothing on the other side of a cut.
     pub async fn configure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let attempt = || self.kv.configure_bucket(self.bucket.clone(), settings.clone());
         let result = match attempt().await {

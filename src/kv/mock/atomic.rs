@@ -93,6 +93,7 @@ pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall)
         gc_epoch: 0,
         version_floor: 0,
         idempotency_window: MergeRules::default().idempotency_window,
+        is_time_known: true,
         keeps_expired: false,
     };
     register.execute_all([(operation, 0)], moment, &crate::datatypes::btree::Pages::default()).swap_remove(0)

@@ -18,7 +18,7 @@ use crate::node::buckets::stranded;
 use crate::node::state::{LACKS_LAYOUT, NodeState};
 use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
 use crate::protocol::ring::risk::unavailable_partitions;
-use crate::protocol::ring::{BucketSettings, Layout, Member};
+use crate::protocol::ring::{BucketSettings, Layout, Member, Release};
 use crate::protocol::types::{Bucket, StoreId};
 
 /// Time that a layout change may wait for running members before it is reported as slow.
@@ -68,6 +68,7 @@ impl HealthCheck<'_> {
             }
             check_degradation(layout, &self.node.peers.up(), &mut list);
             self.check_cluster(layout, &mut list);
+            self.check_downgrade(layout, &mut list);
             list.0.extend(stranded::warnings(self.node, layout));
         }
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
@@ -76,6 +77,21 @@ impl HealthCheck<'_> {
             self.check_fleet(&snapshot, &mut list);
         }
         list.0
+    }
+
+    /// Warns if any node that asks to join would start a format version that the previous release cannot read.
+    fn check_downgrade(&self, layout: &Layout, list: &mut Warnings) {
+        let releases = self.node.layout_manager.releases();
+        let is_upgraded = |member: &Member| releases.of(layout, member.store) >= Some(Release::TRAILERS);
+        if layout.lowest_release().is_none()
+            && self.node.auto_join.get()
+            && self.node.cluster_service.wants_format_5()
+            && layout.members().iter().all(is_upgraded)
+        {
+            let text = "the next node that joins or is replaced rules out a downgrade to 0.5.0 or older; set \
+                        node.auto_join = false on every member to prevent that, or cluster.min_format_version = 5 to accept it";
+            list.add("join_ends_downgrade", text);
+        }
     }
 
     fn check_fleet(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
@@ -339,6 +355,11 @@ impl HealthCheck<'_> {
             self.node.replica.identity().write_block_reason().filter(|_| self.node.join_state() == JoinState::Serving)
         {
             list.add("coordinates_nothing", format!("this node cannot coordinate writes: {block_reason}"));
+        }
+        if self.node.join_state() == JoinState::Serving && !self.node.peers.clock().now().is_right() {
+            let text = "the other members have not confirmed this node's clock, so it forwards or refuses requests that \
+                        involve an expiry; check the clocks, and start the members that are down";
+            list.add_with_command("clock_unconfirmed", text, "quorate doctor");
         }
         let unsynced = health.unsynced().len();
         if unsynced > 0 {

@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use super::{guard_rails, stranded};
+use super::{confirmation, guard_rails, purge, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
     BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
-    Placement, Precondition,
+    Placement, Precondition, PurgeOptions,
 };
-use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
+use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, parse_spec, replace_any};
 use crate::kv::ensure::ensure;
 use crate::kv::wire::PageDocument;
 use crate::kv::{BucketDefaults, Error, ListCursor};
 use crate::node::Node;
 use crate::platform::env::BoxFuture;
-use crate::protocol::ring::buckets::{delete, purge};
 use crate::protocol::types::Bucket;
 
 impl BucketAdmin for Node {
@@ -96,7 +95,25 @@ impl BucketAdmin for Node {
         guard: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        Box::pin(self.inner.bucket_changes.empty_bucket(purge, bucket, guard, timeout))
+        self.purge_bucket_with(bucket, PurgeOptions::default(), guard, timeout)
+    }
+
+    fn purge_bucket_with(
+        &self,
+        bucket: Bucket,
+        options: PurgeOptions,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<BucketView, Error>> {
+        Box::pin(purge::run(&self.inner.bucket_changes, bucket, options, guard, timeout))
+    }
+
+    fn wait_for_settings<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        timeout: Duration,
+    ) -> Option<BoxFuture<'a, Result<(), Error>>> {
+        confirmation::wait(&self.inner.state, bucket, timeout)
     }
 
     fn stranded_keys(
@@ -118,7 +135,7 @@ impl BucketAdmin for Node {
         guard: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        Box::pin(self.inner.bucket_changes.empty_bucket(delete, bucket, guard, timeout))
+        self.purge_bucket_with(bucket, PurgeOptions::default().delete_settings(true), guard, timeout)
     }
 }
 
@@ -133,12 +150,18 @@ pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDef
 }
 
 pub(crate) async fn replace_settings(node: &Node, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
-    let (spec, precondition) = (parse_spec(settings)?, replace_any(&node.bucket(&bucket)?));
-    node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop)
+    let spec = parse_spec(settings)?;
+    let precondition = replace_any(&node.bucket(&bucket)?);
+    node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
 }
 
 pub(crate) async fn ensure_settings(node: &Node, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
-    let read = || async { Ok(BucketDetails::new(node, node.bucket(bucket)?)) };
+    let read = || async {
+        if let Some(wait) = node.wait_for_settings(bucket, CONFIGURE_TIMEOUT) {
+            wait.await?;
+        }
+        Ok(BucketDetails::new(node, node.bucket(bucket)?))
+    };
     let write = |settings, guard| async move {
         node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
     };

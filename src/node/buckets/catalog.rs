@@ -97,10 +97,36 @@ impl Catalog {
             self.default_rules().with(&self.with_kind_defaults(bucket, chained.kind(), BucketValues::default()));
         Ok(BucketView {
             layout: snapshot.newest().version(),
-            waits_for: lagging_members(&snapshot),
+            waits_for: self.lagging_members(&snapshot, chained),
             etag: self.bucket_etag(bucket, chained),
             ..BucketView::new(bucket, chained, &values, &defaults)
         })
+    }
+
+    /// Returns the names of the members that block the layout change, or that may not use a bucket's current settings.
+    fn lagging_members(&self, snapshot: &LayoutSnapshot, settings: &BucketSettings) -> Vec<String> {
+        let Self { node } = self;
+        let newest = snapshot.newest();
+        let up = node.peers.up();
+        let gossip = node.gossiper.snapshot();
+        let has_same_table = |id| gossip.of(id).is_some_and(|it| it.buckets == Some(node.buckets.hash()));
+        // Without a majority, this node may be the one that is behind.
+        let has_majority = node.buckets.is_majority_up();
+        let mut names = blocking_members(snapshot);
+        for member in newest.members() {
+            let ack = snapshot.trackers.of(member.store).ack;
+            let is_healthy = up.has_working_disk(member.store) && up.accepts_writes(member.store, false);
+            let is_behind = if is_healthy || member.store == snapshot.me {
+                // A healthy member gets each change at once, and gossip brings its tracker after a start.
+                (1..newest.version()).contains(&ack)
+            } else {
+                !has_majority || ack < newest.version() || settings.is_configured() && !has_same_table(member.node)
+            };
+            if is_behind && !names.contains(&member.name) {
+                names.push(member.name.clone());
+            }
+        }
+        names
     }
 
     /// Returns the ETag of a bucket's settings, or `None` if the bucket is not configured.
@@ -182,17 +208,4 @@ pub(super) fn blocking_members(snapshot: &LayoutSnapshot) -> Vec<String> {
     };
     let to_report = waits.into_iter().filter(|(_, awaited)| !is_blocking || *awaited != PendingStep::SyncAck);
     to_report.filter_map(|(store, _)| name(store)).collect()
-}
-
-/// Returns the names of the members that block the layout change, or that it has passed over.
-fn lagging_members(snapshot: &LayoutSnapshot) -> Vec<String> {
-    let newest = snapshot.newest();
-    let mut names = blocking_members(snapshot);
-    for member in newest.members() {
-        let is_behind = (1..newest.version()).contains(&snapshot.trackers.of(member.store).ack);
-        if is_behind && !names.contains(&member.name) {
-            names.push(member.name.clone());
-        }
-    }
-    names
 }

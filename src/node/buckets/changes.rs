@@ -18,8 +18,9 @@ use crate::dynamo::cluster::{
 };
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{BucketError, set_with_kind};
 use crate::protocol::ring::change::{SuccessorError, classify_successor};
@@ -32,14 +33,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// Time that a bucket change gives a progressing layout change to complete, which keeps the live layouts few.
 const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
-/// Time for which a request that repeats this node's settings waits for a majority before it succeeds without one.
-const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
+/// Time for which a request that repeats this node's settings waits for a majority that is down.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The service that creates, changes, purges and deletes buckets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Later,
+}
+
+/// The service that creates and changes buckets.
 pub(crate) struct BucketChanges {
-    node: Arc<NodeState>,
-    catalog: Catalog,
-    leases: SettingsLeases,
+    pub(super) node: Arc<NodeState>,
+    pub(super) catalog: Catalog,
+    pub(super) leases: SettingsLeases,
     /// Held from an emptiness check to the end of its proposal. Concurrent checks would only outdate each other.
     checking: tokio::sync::Mutex<()>,
 }
@@ -174,42 +181,76 @@ impl BucketChanges {
     ) -> Result<(BucketView, bool), Error> {
         self.node.ensure_serving()?;
         let deadline = self.node.env.clock.now() + timeout;
-        let left = || deadline.since(self.node.env.clock.now());
-        // Applications repeat their settings when they start, which must also work in a minority partition. With a
-        // majority the settings are written again, to supersede a change that has not arrived here.
-        let is_repeat = || guard.matches.as_deref() == Some("*") && self.has_settings(&bucket, &spec) == Ok(true);
-        if is_repeat()
-            && self.node.buckets.read_from_majority((left() / 2).min(UNCHANGED_WAIT)).await.is_err()
-            && is_repeat()
-        {
-            return Ok((self.catalog.bucket_view(&bucket)?, false));
+        if guard.matches.as_deref() == Some("*") {
+            self.check_repeat(&bucket, &spec, deadline).await?;
         }
+        let mut attempt = Attempt::First;
+        loop {
+            match self.try_settings(&bucket, &spec, &guard, attempt, deadline).await {
+                Ok(Some(applied)) => return Ok(applied),
+                Ok(None) => attempt = Attempt::Later,
+                Err(error) if attempt == Attempt::First => return Err(error),
+                Err(error) => {
+                    let detail = format!("a concurrent change replaced this one, and repeating it failed: {error}");
+                    return Err(Error { outcome: Outcome::Unknown, detail, ..error });
+                }
+            }
+        }
+    }
+
+    /// Fails early if `spec` repeats this node's settings and no majority is up, so that an application can start anyway.
+    /// One that names `protected` must not (I-PROTECT).
+    async fn check_repeat(&self, bucket: &Bucket, spec: &BucketSpec, deadline: Mono) -> Result<(), Error> {
+        let NodeState { env, buckets, .. } = &*self.node;
+        let is_repeat = || spec.protected.is_none() && self.has_settings(bucket, spec) == Ok(true);
+        while is_repeat() && deadline.since(env.clock.now()) > REPEAT_TIMEOUT {
+            let Err(error @ SettingsUpdateError::TooFew { .. }) = buckets.read_from_majority(REPEAT_TIMEOUT).await
+            else {
+                break;
+            };
+            if is_repeat() && !buckets.is_majority_up() {
+                return Err(settings_error(&error).with_reason(ErrorReason::UnconfirmedRepeat));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the settings once. Returns `None` if a concurrent change has left the write without effect.
+    async fn try_settings(
+        &self,
+        bucket: &Bucket,
+        spec: &BucketSpec,
+        guard: &Precondition,
+        attempt: Attempt,
+        deadline: Mono,
+    ) -> Result<Option<(BucketView, bool)>, Error> {
+        let left = || deadline.since(self.node.env.clock.now());
         self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
         // Layout consensus does not protect the gossiped settings, and two creations can propose the same layout.
         let mut lease = None;
         if guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*") {
-            lease = Some(self.leases.take(&self.node.newest_layout()?, &bucket, deadline).await?);
+            lease = Some(self.leases.take(&self.node.newest_layout()?, bucket, deadline).await?);
             self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
         }
         let before = self.node.newest_layout()?;
-        let created = !before.settings(&bucket).is_configured();
-        let own = self.node.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
+        let created = !before.settings(bucket).is_configured();
+        let own = self.node.buckets.settings(bucket, before.settings(bucket).gossip_id());
         let names_state = lease.is_some();
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
-        let cache = Box::pin(check_cache_spec(&self.node, &bucket, &spec, &before)).await?;
-        Box::pin(check_special_mode(&self.node, &bucket, &spec, &before, left())).await?;
-        guard_rails::check_members(&self.node, &bucket, &spec, &before, left()).await?;
-        grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
-        let emptiness = EmptinessCheck::new(&self.node, &bucket, spec.ignore_unreachable == Some(true), deadline);
+        let cache = Box::pin(check_cache_spec(&self.node, bucket, spec, &before)).await?;
+        Box::pin(check_special_mode(&self.node, bucket, spec, &before, left())).await?;
+        guard_rails::check_members(&self.node, bucket, spec, &before, left()).await?;
+        grouping::check_members(&self.node, bucket, spec, &before, left()).await?;
+        let emptiness = EmptinessCheck::new(&self.node, bucket, spec.ignore_unreachable == Some(true), deadline);
         let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), |newest| {
-            let current = newest.settings(&bucket);
-            guard.check(&bucket, self.catalog.bucket_etag(&bucket, current).as_deref(), true)?;
+            let current = newest.settings(bucket);
+            guard.check(bucket, self.catalog.bucket_etag(bucket, current).as_deref(), true)?;
             let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
-            let next = set_with_kind(newest, &bucket, &wanted, spec.kind(current)?, spec.changes)
+            let next = set_with_kind(newest, bucket, &wanted, spec.kind(current)?, spec.changes)
                 .map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
-            let chained = after.settings(&bucket);
+            let chained = after.settings(bucket);
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
             if let Some(setting) = spec.newer_setting(current)? {
                 // A node may have joined since the first check.
@@ -229,17 +270,17 @@ impl BucketChanges {
             }
             spec.delimiter(current)?;
             let Some(next) = next else { return Ok(None) };
-            indexes::check_kind(&next, &bucket)?;
-            exclusion::check_members(&self.node, &bucket, newest, &next)?;
-            grouping::apply(&self.node, &bucket, &spec, newest, next).map(Some)
+            indexes::check_kind(&next, bucket)?;
+            exclusion::check_members(&self.node, bucket, newest, &next)?;
+            grouping::apply(&self.node, bucket, spec, newest, next).map(Some)
         });
         let decided = decided.await?;
         let layout = decided.clone().map_or_else(|| self.node.newest_layout(), Ok)?;
-        let chained = layout.settings(&bucket);
+        let chained = layout.settings(bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
-        let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(&spec) };
-        let changed = self.node.buckets.change_all(&bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
-        changed.await.map_err(|unset| {
+        let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(spec) };
+        let changed = self.node.buckets.change_all(bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
+        let stored = changed.await.map_err(|unset| {
             let mut error = settings_error(&unset);
             if decided.is_some() {
                 error.outcome = Outcome::Unknown;
@@ -254,45 +295,33 @@ impl BucketChanges {
         if let Some(lease) = lease {
             lease.confirm().await?;
         }
+        let newest = self.node.newest_layout()?;
+        let current = newest.settings(bucket);
+        let stamp = self.node.buckets.settings(bucket, current.gossip_id()).map(|settings| settings.stamp());
+        let is_superseded = match guard.matches.as_deref() {
+            // Concurrent changes would starve each other if each repeated until it was the last.
+            Some("*") if attempt == Attempt::First => current != chained || stamp != Some(stored.stamp),
+            _ => current.gossip_id() != chained.gossip_id(),
+        };
+        if is_superseded
+            && self.has_settings(bucket, spec) != Ok(true)
+            && !self.node.env.buggify.injects(Bug::ChangeInStaleLayout)
+        {
+            return Ok(None);
+        }
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }
         self.node.usage.maintain();
-        let behind = exclusion::wait_until_in_effect(&self.node, &bucket, &layout, deadline).await;
-        let mut view = self.catalog.bucket_view(&bucket)?;
-        view.waits_for.retain(|member| !behind.contains(member));
-        view.waits_for.extend(behind);
-        Ok((view, created))
-    }
-
-    /// Purges or deletes a bucket, depending on `change`.
-    pub(super) async fn empty_bucket(
-        &self,
-        change: fn(&Layout, &Bucket) -> Result<Layout, BucketError>,
-        bucket: Bucket,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> Result<BucketView, Error> {
-        self.node.ensure_serving()?;
-        let deadline = self.node.env.clock.now() + timeout;
-        guard_rails::check_unprotected(&self.node, &bucket, timeout).await?;
-        // A settings change with the same ETag must come wholly before or after this one.
-        let mut lease = None;
-        if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
-            lease = Some(self.leases.take(&self.node.newest_layout()?, &bucket, deadline).await?);
-            guard_rails::check_unprotected(&self.node, &bucket, deadline.since(self.node.env.clock.now())).await?;
+        let behind = exclusion::wait_until_in_effect(&self.node, bucket, &layout, deadline).await;
+        let mut view = self.catalog.bucket_view(bucket)?;
+        for member in behind.into_iter().chain(stored.missing.iter().map(|store| self.node.layout_manager.name(*store)))
+        {
+            if !view.waits_for.contains(&member) {
+                view.waits_for.push(member);
+            }
         }
-        let make = |newest: &Layout| {
-            // The change may have waited for another one.
-            guard_rails::check_known_unprotected(&self.node, &bucket)?;
-            guard.check(&bucket, self.catalog.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
-            change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
-        };
-        let emptiness = EmptinessCheck::new(&self.node, &bucket, false, deadline);
-        self.propose_bucket_change(deadline, EarlierTwin::Conflicts, Some(&emptiness), make).await?;
-        self.wait_for_layout_acks(deadline).await;
-        drop(lease);
-        self.catalog.bucket_view(&bucket)
+        Ok(Some((view, created)))
     }
 }
 

@@ -127,15 +127,19 @@ fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Err
     Error::refused(ErrorCode::BadParameter, format!("{detail}; if its keys were just deleted, retry after repair"))
 }
 
-fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, absent: &BTreeSet<StoreId>) -> Error {
-    let members = absent.iter().filter_map(|store| snapshot.chain.member(*store));
+pub(super) fn names_in_region(snapshot: &LayoutSnapshot, stores: &BTreeSet<StoreId>, region: &str) -> String {
+    let members = stores.iter().filter_map(|store| snapshot.chain.member(*store));
     let mut names: Vec<&str> = members.filter(|member| member.region == region).map(|member| &*member.name).collect();
     names.sort_unstable();
+    names.join(", ")
+}
+
+fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, absent: &BTreeSet<StoreId>) -> Error {
     let detail = format!(
         "cannot check that {bucket} has no stored data: {} in region {region:?} did not confirm that, and could have \
          acknowledged writes alone; retry when `quorate status` shows no problem there, or add the setting \
          ignore_unreachable=true to create it without any such writes",
-        names.join(", ")
+        names_in_region(snapshot, absent, region)
     );
     Error::refused(ErrorCode::QuorumUnavailable, detail)
 }

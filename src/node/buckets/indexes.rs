@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::changes::bucket_error;
+use super::changes::settings_error;
 use super::releases::{check_members_support, wait_for_support};
 use crate::dynamo::cluster::{EarlierTwin, NodeContext};
 use crate::dynamo::coordinator::IndexRead;
@@ -156,6 +157,9 @@ async fn propose(
     make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
 ) -> Result<bool, Error> {
     let changes = &node.inner.bucket_changes;
+    // The layout must be current, or `make` could find that nothing needs to change.
+    let timeout = deadline.since(changes.node.env.clock.now());
+    changes.node.buckets.read_from_majority(timeout).await.map_err(|error| settings_error(&error))?;
     let is_changed = changes.propose_bucket_change(deadline, EarlierTwin::Conflicts, None, make).await?.is_some();
     if is_changed {
         changes.wait_for_layout_acks(deadline).await;

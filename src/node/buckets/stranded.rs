@@ -71,6 +71,9 @@ pub(crate) fn serve(context: &NodeContext) {
 async fn answer(replica: Replica, request: StrandedRequest) -> StrandedReply {
     let stranded = StrandedKeys(&replica);
     let Ok(bucket) = Bucket::new(&request.bucket) else { return StrandedReply::failed("invalid bucket name") };
+    if replica.isolated_writes().pending_buckets().contains(&bucket) {
+        return StrandedReply::failed("its worker `purging` is still collecting them; retry");
+    }
     let report = |is_exported: bool| StrandedReply { has_more: !is_exported, ..StrandedReply::default() };
     let reply = match request.step() {
         Step::FinishExport => {
@@ -102,7 +105,7 @@ pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> 
     let warning = |(bucket, members): (Bucket, Vec<&Member>)| HealthWarning {
         code: "stranded_keys".into(),
         text: format!(
-            "{bucket} cannot read some keys, which were written before it was created or come from the hints of a \
+            "{bucket} cannot read some keys, because their member missed its creation or purge, or has hints from a \
              rolled-back data directory; export them from {}, then discard them",
             Vec::from_iter(members.iter().map(|member| member.name.as_str())).join(", ")
         ),
@@ -205,7 +208,7 @@ pub(super) async fn list(
         let finish = StrandedRequest { step: Step::FinishExport.into(), ..request.clone() };
         ask_members(node, &bucket, &finish, timeout).await?;
     }
-    let now = node.peers.corrected_wall_time();
+    let now = node.peers.clock().now().earliest();
     let describe = |(key, object): (Key, Object)| {
         let values = views(&object, now);
         let etag = ETag { digest: object.digest(), expired: expired(&object, now) };

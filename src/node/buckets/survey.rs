@@ -94,7 +94,7 @@ async fn fence_if_empty(
     bucket: &Bucket,
     layout: &Layout,
 ) -> Result<Report, ReplicaError> {
-    let live_at = || (!request.counts_tombstones).then(|| context.peers.corrected_wall_time());
+    let live_at = || (!request.counts_tombstones).then(|| context.peers.clock().now().earliest());
     let has_values = || context.replica.has_values(layout, bucket, live_at());
     // The first search spares a bucket in use the fence.
     if has_values().await? {

@@ -41,7 +41,7 @@ impl Inspector {
             .unwrap_or(Err(CopyState::Unreachable))
             .and_then(|record| decode_object(record).map_err(|_| CopyState::Failed));
         let siblings =
-            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.peers.corrected_wall_time()));
+            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.peers.clock().now().estimate()));
         ReplicaCopy {
             node: owner.name.clone(),
             region: owner.region.clone(),

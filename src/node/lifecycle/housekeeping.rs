@@ -37,12 +37,14 @@ pub(super) async fn run(services: Arc<NodeServices>) {
     }
 }
 
-/// Periodically measures free disk space, and probes a slow disk. Runs as its own task so that a hung disk does not
-/// stall housekeeping.
+/// Periodically measures free disk space, deletes obsolete marks and probes a slow disk. Runs as its own task so that a
+/// hung disk does not stall housekeeping.
 pub(super) async fn monitor_disk(node: Arc<NodeState>) {
     loop {
         node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
         node.replica.measure().await;
+        // A mark that stays is found again at the next interval or start.
+        let _ = node.replica.isolated_writes().delete_obsolete(&node.replica).await;
         if node.peers.own_degradation() == Some(Cause::SlowDisk) || node.disk_fault().is_some() {
             node.replica.probe_disk().await;
         }

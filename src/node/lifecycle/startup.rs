@@ -35,6 +35,7 @@ use crate::node::admin::repairs::RepairOperations;
 use crate::node::admin::snapshots::SnapshotOperations;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
+use crate::node::buckets::confirmation;
 use crate::node::buckets::names;
 use crate::node::buckets::{stranded, survey};
 use crate::node::inspect::Inspector;
@@ -207,6 +208,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         layout_manager,
         gossiper,
         buckets,
+        settings_confirmation: Default::default(),
         coordinator,
         proposer,
         cache,
@@ -277,11 +279,12 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     // The configuration may have been reloaded during startup.
     configure_workers(node);
     node.publish_heartbeat_flags();
+    confirmation::read_at_startup(node).await;
     // The limits must apply to the first request.
     node.usage.maintain();
     node.layout_manager.set_join_state(JoinState::Serving);
     info!(name = node.config.node.name, "serving");
-    services.readiness.run().await;
+    futures_util::future::join(services.readiness.run(), confirmation::run(node)).await;
 }
 
 fn replica_options(config: &Config) -> ReplicaOptions {

@@ -20,9 +20,11 @@ use crate::kv::{
 };
 use crate::node::Node;
 use crate::node::buckets::api::{ensure_settings, replace_settings, request_defaults};
+use crate::node::buckets::confirmation;
 use crate::node::buckets::locks;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::RequestContext;
+use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::types::{Bucket, ObjectId, Trace};
 
 #[deny(clippy::missing_trait_methods)]
@@ -121,8 +123,13 @@ impl Kv for Node {
         })
     }
 
-    fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        Box::pin(async move { request_defaults(self, &bucket) })
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        Box::pin(async move {
+            if let Some(wait) = confirmation::wait(&self.inner.state, &bucket, timeout) {
+                wait.await?;
+            }
+            request_defaults(self, &bucket)
+        })
     }
 
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
@@ -137,6 +144,10 @@ impl Kv for Node {
 impl AtomicKv for Node {
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move { self.inner.requests.atomic.apply_at_quorum(&id, operation, timeout).await })
+    }
+
+    fn cluster_time(&self) -> ClusterTime {
+        self.inner.state.peers.clock().now()
     }
 
     fn has_transactions(&self, bucket: &Bucket) -> bool {

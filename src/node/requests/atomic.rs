@@ -70,7 +70,8 @@ impl AtomicRequests {
             let found = self.node.coordinator.get(id, options, None).await?;
             admitted.confirm()?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
-            state.entry.take_if(|entry| entry.is_expired(self.node.peers.corrected_wall_time()));
+            let now = self.node.peers.clock().time_to_read(found.object.as_deref(), options.timeout).await?;
+            state.entry.take_if(|entry| entry.is_expired(now));
             let read = elements::assemble(self, id, state.into_read(), options.timeout).await?;
             let answer = read.into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
             return Ok(answer.without_version());
@@ -115,7 +116,7 @@ impl AtomicRequests {
             self.node.metrics.quorum.replays.inc();
         }
         let explain = with_trace_id(options.trace, explain);
-        request.into_answer(applied, counted, explain, self.node.env.clock.wall())
+        request.into_answer(applied, counted, explain, self.node.peers.clock().now().estimate())
     }
 }
 

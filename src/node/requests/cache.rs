@@ -149,7 +149,7 @@ impl CacheRequests {
         }
         reject_durable(options.durable, &id.bucket)?;
         let remaining =
-            |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.corrected_wall_time().0).max(1));
+            |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.clock().now().estimate().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
         self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }, first_attempt).await
     }

@@ -25,6 +25,7 @@ use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
+use crate::node::buckets::confirmation;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
@@ -106,7 +107,7 @@ impl Requests {
     }
 
     pub(crate) async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
-        request.check(|| self.node.peers.corrected_wall_time())?;
+        request.check(|| self.node.peers.clock().now().estimate())?;
         let has_key = request.options.idempotency_key.is_some();
         let first_attempt = has_key.then(|| retry::first_attempt(&self.node, request.retry_age)).flatten();
         self.node.wait_while_paused().await;
@@ -160,6 +161,11 @@ impl Requests {
         mut request: WriteRequest,
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
+        if let Some(wait) = confirmation::wait(&self.node, &request.id.bucket, request.options.timeout) {
+            let deadline = self.node.env.clock.now() + request.options.timeout;
+            wait.await?;
+            request.options.timeout = deadline.since(self.node.env.clock.now());
+        }
         let kind = self.catalog.kind_of(&request.id.bucket);
         if kind == Some(BucketKind::Cache) {
             self.wait_for_cache_settings(&mut request).await;

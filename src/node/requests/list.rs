@@ -22,7 +22,7 @@ use crate::kv::{
 use crate::node::buckets::indexes::find_missed_index;
 use crate::protocol::causality::TokenKeys;
 use crate::protocol::ring::grouping::Delimiter;
-use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
+use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace, Wall};
 
 /// Number of keys of a page that are read or assembled at once.
 pub(super) const CONCURRENT_READS: usize = 8;
@@ -36,6 +36,34 @@ pub(super) async fn list_range(
 ) -> Result<RangePage, Error> {
     let node = &requests.node;
     node.wait_while_paused().await;
+    node.ensure_serving()?;
+    let time = node.peers.clock().settled(options.timeout).await;
+    // Without the time, the node can serve only a page on which no value has an expiry.
+    let is_time_unknown = time.known().is_none();
+    let wants_values = options.values;
+    let options = ListOptions { values: wants_values || is_time_unknown, ..options };
+    let mut page = list_at(requests, bucket, range, options, mode, time.earliest()).await?;
+    for key in page.keys.iter_mut().filter(|_| is_time_unknown) {
+        if key.view.values.iter().flatten().any(|value| value.expires_at.is_some()) {
+            return Err(Error::unconfirmed_clock());
+        }
+        if !wants_values {
+            key.view.values = None;
+            key.context = None;
+        }
+    }
+    Ok(page)
+}
+
+async fn list_at(
+    requests: &Requests,
+    bucket: &Bucket,
+    range: &ListRange,
+    options: ListOptions,
+    mode: ListMode,
+    now: Wall,
+) -> Result<RangePage, Error> {
+    let node = &requests.node;
     let token_keys = node.ensure_serving()?;
     if let Some(query) = &range.index
         && node.newest_layout()?.index(bucket, &query.name).is_none()
@@ -71,7 +99,7 @@ pub(super) async fn list_range(
         r,
         timeout,
         trace: trace.map(|trace| trace.id),
-        now: node.peers.corrected_wall_time(),
+        now,
     };
     let builder = PageBuilder {
         requests,

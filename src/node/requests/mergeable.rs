@@ -28,7 +28,10 @@ impl StoreRequests {
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let clock = &self.node.env.clock;
         let mut plan = WritePlan {
-            payload: Payload { expires_at: request.expires_at, ..command.to_payload(clock.wall()) },
+            payload: Payload {
+                expires_at: request.expires_at,
+                ..command.to_payload(self.node.peers.clock().now().estimate())
+            },
             ttl: options.ttl.within(rules.ttl).filter(|_| request.expires_at.is_none()),
             supersedes: Supersedes::Tombstones,
             shown_under: None,
@@ -68,7 +71,7 @@ impl StoreRequests {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };
         let tokens = tokens_of(&keys, id, wrote.generation, object);
-        let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.corrected_wall_time());
+        let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.clock().now().earliest());
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
     }
 

@@ -16,5 +16,5 @@ pub(super) fn first_attempt(node: &NodeState, retry_age: Option<Duration>) -> Op
         return None;
     }
     let age = [retry_age, pause].into_iter().flatten().fold(MAX_TRANSIT, Duration::saturating_add);
-    Some(FirstAttempt::of_age(age, node.env.clock.wall(), node.config.cluster.max_clock_drift))
+    Some(FirstAttempt::of_age(age, node.peers.clock().now().estimate(), node.config.cluster.max_clock_drift))
 }

@@ -47,7 +47,7 @@ impl StoreRequests {
         self.sample_staleness(id, options, &found);
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
-        let now = self.node.peers.corrected_wall_time();
+        let now = self.node.peers.clock().time_to_read(object.as_deref(), options.timeout).await?;
         let siblings = object.as_ref().map_or_else(Vec::new, |object| views(object, now));
         if !siblings.is_empty() {
             self.node.metrics.quorum.siblings.observe(siblings.len() as f64);
@@ -88,7 +88,7 @@ impl StoreRequests {
         let trace = options.trace;
         let plan = WritePlan {
             ttl: options.ttl.within(rules.ttl).filter(|_| value.is_some() && expires_at.is_none()),
-            payload: Payload { expires_at, ..payload_of(value, self.node.env.clock.wall()) },
+            payload: Payload { expires_at, ..payload_of(value, self.node.peers.clock().now().estimate()) },
             supersedes,
             shown_under: context_generation,
             floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
@@ -111,7 +111,7 @@ impl StoreRequests {
     }
 
     fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {
-        let now = self.node.peers.corrected_wall_time();
+        let now = self.node.peers.clock().now().earliest();
         // A context must cover only values that the client has seen.
         let shown = wrote.alone || wrote.object.is_some();
         let (context, floor) = keys.sign_both(id, wrote.generation, &wrote.context);

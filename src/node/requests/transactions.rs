@@ -10,6 +10,7 @@ use crate::features::transactions::{self, Registers, Timing};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
 use crate::kv::{Error, TransactionAnswer, TransactionRequest};
+use crate::node::buckets::confirmation;
 use crate::node::buckets::locks;
 use crate::platform::env::Bug;
 use crate::protocol::ring::BucketKind;
@@ -45,6 +46,9 @@ pub(super) async fn run(
 pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionRequest) -> Result<TransactionAnswer, Error> {
     atomic.node.ensure_serving()?;
     let bucket = &request.bucket;
+    if let Some(wait) = confirmation::wait(&atomic.node, bucket, request.timeout) {
+        wait.await?;
+    }
     if atomic.catalog.kind_of(bucket) != Some(BucketKind::Linearizable) {
         return Err(not_linearizable_error(bucket));
     }

@@ -32,7 +32,11 @@ impl WatchKv for Node {
                 self.inner
                     .state
                     .watches
-                    .wait(self, || self.inner.state.peers.corrected_wall_time(), KeyWait { id, until, wait, options })
+                    .wait(
+                        self,
+                        || self.inner.state.peers.clock().now().estimate(),
+                        KeyWait { id, until, wait, options },
+                    )
                     .await
             })
         })

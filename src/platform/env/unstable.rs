@@ -68,6 +68,12 @@ bugs! {
     ForgetFence = FORGET_FENCE,
     /// A settings change succeeds without checking that it has held its lease throughout.
     TrustSettingsLease = TRUST_SETTINGS_LEASE,
+    /// A starting node serves before it has read the bucket settings.
+    ServeWithoutSettings = SERVE_WITHOUT_SETTINGS,
+    /// A settings change relies on its node's layout, which may be outdated.
+    ChangeInStaleLayout = CHANGE_IN_STALE_LAYOUT,
+    /// A purge discards the later writes of the members that it cannot reach.
+    PurgeDespiteCut = PURGE_DESPITE_CUT,
 
     // Queries of secondary indexes
     /// A coordinator asks one replica of each partition, whatever the level.
@@ -97,6 +103,10 @@ bugs! {
     // Expiry
     /// A replica forgets an expired object of an `lww` bucket without comparing with the other owners.
     ExpireLwwAlone = EXPIRE_LWW_ALONE,
+    /// A clock counts as right if it is the median of the reachable members' clocks.
+    TrustReachableClocks = TRUST_REACHABLE_CLOCKS,
+    /// The clock of a node that reaches no peer counts as right.
+    TrustLoneClock = TRUST_LONE_CLOCK,
 
     // Retries
     /// A key applies a retry although it may have forgotten the first attempt.

@@ -285,7 +285,7 @@ pub struct Heartbeat {
     /// The sender's wall clock in milliseconds.
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
-    /// The sender's `PeerFlags` in bits 0 to 11, and its degradation report in bits 12 to 29.
+    /// The sender's `PeerFlags` in bits 0 to 11, its degradation report in bits 12 to 29, and then its clock verdict.
     #[prost(uint32, tag = "2")]
     pub state: u32,
     /// Monotonic progress counter of the sender's data directory, flushed before it is sent. Used to detect rollbacks.

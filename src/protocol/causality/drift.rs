@@ -1,9 +1,8 @@
 //! Detection of wall-clock drift.
 //!
-//! A node stops assigning versions, expiring values and dropping objects if its clock is more than half of
-//! `max_clock_drift` from the lower median of all reachable members, itself included. Any two active nodes are
-//! therefore within `max_clock_drift`, which makes dropping expired objects safe (I-DELETE). Each sample is uncertain
-//! by half the heartbeat's round trip. A node stops only if it is out of bounds for every possible error, so slow links
+//! A node that has no fresh [verdict](super::clock_verdict) on its clock stops assigning versions if the clock is more than
+//! half of `max_clock_drift` from the lower median of all reachable members, itself included. Each sample is uncertain by
+//! half the heartbeat's round trip. A node stops only if it is out of bounds for every possible error, so slow links
 //! cause no false alarms.
 
 use std::time::Duration;

@@ -11,6 +11,10 @@
 //! counts replicas.
 
 mod actor;
+#[cfg(feature = "unstable")]
+pub mod clock_verdict;
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod clock_verdict;
 mod codec;
 mod compat;
 mod context;

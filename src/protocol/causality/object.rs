@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Dot, RecentRequests, VersionVector};
-use crate::protocol::types::{Stamp, Wall};
+use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// Value and metadata stored by one write. It is a tombstone if `value` is `None`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -188,6 +188,27 @@ impl Object {
     #[must_use]
     pub fn is_live(&self, now: Wall) -> bool {
         self.siblings.iter().any(|sibling| sibling.is_live(now))
+    }
+
+    /// Builds a plain object with these `values` of this one. Its actors are renamed by `salt`, so that it supersedes
+    /// nothing in an object with another salt.
+    pub(crate) fn detached(&self, salt: u64, values: impl IntoIterator<Item = (Dot, Payload)>) -> Self {
+        let rename = |dot: Dot| Dot::new(ActorId(dot.actor.0 ^ salt), dot.stamp);
+        let mut siblings: Vec<Sibling> = Vec::new();
+        for (dot, payload) in values {
+            let sibling = Sibling::new(rename(dot), payload);
+            match siblings.binary_search_by_key(&sibling.dot, |other| other.dot) {
+                Ok(index) => _ = siblings[index].merge_payloads(&sibling),
+                Err(index) => siblings.insert(index, sibling),
+            }
+        }
+        Self { context: self.context.iter().map(rename).collect(), siblings, horizon: Horizon::INFINITE, ..Self::new() }
+    }
+
+    /// Returns whether the object's visible values depend on the time.
+    pub(crate) fn has_expiry(&self) -> bool {
+        let mut payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
+        payloads.any(|payload| payload.expires_at > Some(super::mergeable::LONG_AGO))
     }
 
     /// Returns whether a sibling that a write had not seen may call for a second round of that write (I-REPLACE).

@@ -131,6 +131,18 @@ impl Api {
         Self { usage: Some(usage), ..self }
     }
 
+    /// Waits until the node knows the bucket's settings. Call it before [`Self::limits_of`].
+    pub(super) async fn wait_for_settings(&self, bucket: &Bucket) -> Result<(), crate::kv::Error> {
+        match self
+            .node
+            .bucket_admin()
+            .and_then(|admin| admin.wait_for_settings(bucket, RequestLimits::default().timeout))
+        {
+            Some(wait) => wait.await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the limits and defaults with the bucket's overrides applied.
     pub(super) fn limits_of(&self, bucket: &Bucket) -> RequestLimits {
         self.limits.get().for_bucket(&*self.node, bucket)

@@ -283,6 +283,11 @@ async fn run_operations(
     trace: Option<Trace>,
     as_envelope: bool,
 ) -> Result<Vec<ItemResult>, Problem> {
+    for same_bucket in documents.chunk_by(|one, next| one.document.bucket == next.document.bucket) {
+        if let Ok(id) = same_bucket[0].document.id() {
+            api.wait_for_settings(&id.bucket).await?;
+        }
+    }
     let mut results: Vec<Result<ObjectId, Problem>> = Vec::with_capacity(documents.len());
     let mut operations = Vec::with_capacity(documents.len());
     for (index, document) in documents.into_iter().enumerate() {

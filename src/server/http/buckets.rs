@@ -2,7 +2,7 @@
 //!
 //! Any node can serve them. Updating a configured bucket requires `If-Match`, which prevents lost updates. The response
 //! is sent once the change is committed, flushed by a majority of members, and in use on all that are up. Its
-//! `waits_for` field lists the members that still use the previous layout.
+//! `waits_for` field lists the members that may still use the previous layout or settings.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
-use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition};
+use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition, PurgeOptions};
 use crate::kv::{Error, ListCursor, Outcome};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
@@ -43,9 +43,12 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     json(&all)
 }
 
-pub(super) fn get(call: &Call<'_>) -> Result<Reply, Problem> {
-    let admin = admin(call)?;
-    bucket_response(admin, StatusCode::OK, admin.bucket(&call.bucket()?)?)
+pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
+    let admin = admin(&call)?;
+    let bucket = call.bucket()?;
+    // Clients take their default levels from the response.
+    call.api.wait_for_settings(&bucket).await?;
+    bucket_response(admin, StatusCode::OK, admin.bucket(&bucket)?)
 }
 
 pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
@@ -67,7 +70,7 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
     let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     let guard = parse_precondition(&call.parts.headers)?;
     let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
-    let deleted = admin.delete_bucket(bucket, guard, timeout).await;
+    let deleted = admin.purge_bucket_with(bucket, purge_options(&call)?.delete_settings(true), guard, timeout).await;
     bucket_response(admin, StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
 }
 
@@ -75,8 +78,12 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
     let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     let before = admin.bucket(&bucket)?.generation;
     let guard = parse_precondition(&call.parts.headers)?;
-    let purged = admin.purge_bucket_if(bucket, guard, timeout).await;
+    let purged = admin.purge_bucket_with(bucket, purge_options(&call)?, guard, timeout).await;
     bucket_response(admin, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
+}
+
+fn purge_options(call: &Call<'_>) -> Result<PurgeOptions, Problem> {
+    Ok(PurgeOptions::default().ignore_unreachable(call.query.boolean("ignore_unreachable")?.unwrap_or(false)))
 }
 
 pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {
@@ -88,7 +95,7 @@ pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn discard_stranded(call: Call<'_>) -> Result<Reply, Problem> {
     let discarded = admin(&call)?.discard_stranded_keys(call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     discarded.await?;
-    get(&call)
+    get(call).await
 }
 
 /// Converts a delete error. If the outcome is unknown, a retry could delete a re-created bucket, so it is advised only

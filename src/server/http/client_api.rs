@@ -317,7 +317,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         parameters: &["timeout"],
         answers: &[BUCKET_RESPONSE],
         problems: &[BUCKET],
-        serve: Some(|call| immediate(buckets::get(&call))),
+        serve: Some(|call| Box::pin(buckets::get(call))),
         ..GET
     },
     Endpoint {
@@ -343,7 +343,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "deleteBucket",
         requires: Requirement::Bucket(Right::Manage),
         description: "Delete a bucket and all its data",
-        parameters: &["timeout"],
+        parameters: &["timeout", "ignore_unreachable"],
         headers: fields::BUCKET_REQUEST_HEADERS,
         answers: &[Success {
             description: "the cluster defaults, which now apply to this bucket name",
@@ -358,7 +358,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "purgeBucket",
         requires: Requirement::Bucket(Right::Manage),
         description: "Permanently delete a bucket's data on all nodes",
-        parameters: &["timeout"],
+        parameters: &["timeout", "ignore_unreachable"],
         headers: fields::BUCKET_REQUEST_HEADERS,
         answers: &[BUCKET_RESPONSE],
         problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS, &[codes::PROTECTED]],
@@ -369,7 +369,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}/stranded",
         id: "listStrandedKeys",
         requires: Requirement::Bucket(Right::Read),
-        description: "List a page of the keys and values that the bucket's creation hid on unreachable members",
+        description: "List a page of the keys and values that a creation or purge hid on unreachable members",
         parameters: &["cursor", "timeout"],
         answers: &[ok(&[json_of::<RangePageDocument>()])],
         problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],

@@ -124,6 +124,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         "the `cursor` from the previous page; use the same bucket and prefix. In a change feed, `now` skips the existing keys",
     ),
     field(
+        "ignore_unreachable",
+        BOOLEAN,
+        "empty the bucket although unreachable members could acknowledge quorum writes, which are then stranded",
+    ),
+    field(
         "statistics",
         BOOLEAN,
         "add each bucket's size and its requests in the last minute, by querying every member",

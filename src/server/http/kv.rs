@@ -144,6 +144,7 @@ async fn handle_object(
     if headers::has_lease(&parts.headers) {
         caller.require(Right::Write, &id.bucket)?;
     }
+    api.wait_for_settings(&id.bucket).await?;
     if writes {
         let condition = match parts.headers.keys().any(|name| name.as_str().starts_with("if-")) {
             true => Box::pin(atomic::condition(api, &caller, &id, &parts.headers)).await?,

@@ -33,6 +33,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let (options, limit) = call.query.list_options(by_line)?;
     let range = ListRange { repairs_deletes: repairs_deletes(&call.parts.headers)?, ..call.query.list_range()? };
+    api.wait_for_settings(&bucket).await?;
     // A query or a range within one group is a read like any other, so it has the bucket's level.
     let is_read = range.index.is_some() || range.is_in_one_group(&options, group_by(api, &bucket));
     let r = if is_read { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };

@@ -37,6 +37,7 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
         let detail = format!("{bucket} is a cache bucket, which has no range deletes; {advice} instead");
         return Err(Error::refused(ErrorCode::BadParameter, detail).into());
     }
+    api.wait_for_settings(&bucket).await?;
     let limits = api.limits_of(&bucket);
     let WriteOptions { w, sloppy, .. } = call.query.write_options(&call.parts.headers, &limits)?;
     let range = call.query.list_range()?;

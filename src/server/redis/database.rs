@@ -26,7 +26,9 @@ use crate::kv::atomic::{Backlog, Output};
 use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::platform::env::BoxFuture;
 use crate::platform::env::compute::compute;
+use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
@@ -101,7 +103,9 @@ impl Server {
 impl<'a> Session<'a> {
     /// Returns the selected database, and creates its bucket on first use.
     pub(super) async fn database(&self) -> Result<Database<'a>, Failure> {
-        if let Ok(Some(database)) = self.existing_database(self.selected) {
+        if self.wait_for_settings().is_none()
+            && let Ok(Some(database)) = self.existing_database(self.selected)
+        {
             return Ok(database);
         }
         Box::pin(outage::retry(self.server, self.client, self.server.timeout, |_| self.open_database())).await
@@ -109,12 +113,19 @@ impl<'a> Session<'a> {
 
     /// Like [`Session::database`], without retries.
     pub(super) async fn open_database(&self) -> Result<Database<'a>, Failure> {
+        if let Some(wait) = self.wait_for_settings() {
+            wait.await.map_err(Failure::of_read)?;
+        }
         if let Some(database) = self.existing_database(self.selected)? {
             return Ok(database);
         }
         let bucket = self.bucket();
         Box::pin(self.manage("create", bucket, self.server.create(bucket))).await?;
         self.existing_database(self.selected)?.ok_or_else(|| Failure::TryAgain(format!("bucket {bucket} was deleted")))
+    }
+
+    fn wait_for_settings(&self) -> Option<BoxFuture<'_, Result<(), Error>>> {
+        self.server.node.bucket_admin()?.wait_for_settings(self.bucket(), self.server.timeout)
     }
 
     pub(super) fn existing_database(&self, number: usize) -> Result<Option<Database<'a>>, Failure> {
@@ -405,7 +416,14 @@ impl Database<'_> {
             if watched.is_some_and(|watched| watched.has_changed_to(snapshot.version)) {
                 return Err(Failure::WatchedKeyChanged);
             }
-            let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
+            let entry = snapshot.entry.as_ref();
+            let time = self.server.node.cluster_time();
+            let shows_expiry = exact && !self.kind.is_cache() && entry.is_some_and(|entry| entry.expires_at.is_some());
+            let now = if shows_expiry && time.known().is_none() {
+                Box::pin(self.wait_for_time()).await?
+            } else {
+                time.estimate()
+            };
             *found.lock() = entry.map(|entry| entry.expires_at);
             let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
             let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
@@ -476,9 +494,20 @@ impl Database<'_> {
         WriteOptions { w: self.levels.write.unwrap_or(w), timeout, sloppy, ..WriteOptions::default() }
     }
 
+    async fn wait_for_time(&self) -> Result<Wall, Failure> {
+        let unknown = || Failure::of_read(Error::unconfirmed_clock());
+        self.retry(|_| std::future::ready(self.server.node.cluster_time().known().ok_or_else(unknown))).await
+    }
+
+    /// Returns the time from which this node computes an expiry. Pass the resulting change to [`check_expiry`].
+    pub(super) fn time_of_write(&self) -> Wall {
+        let time = self.server.node.cluster_time();
+        if self.kind.is_cache() && self.kind != KeyspaceKind::BackedCache { time.estimate() } else { time.earliest() }
+    }
+
     /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
     async fn write_plain(&self, key: &Bytes, call: Call, read_timeout: Duration) -> Result<Reply, Failure> {
-        let (id, now) = (self.id(key)?, self.server.env.clock.wall());
+        let (id, now) = (self.id(key)?, self.time_of_write());
         // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
         let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
         let before = if reports { Some(self.read_plain(&id, read_timeout).await) } else { None };
@@ -490,6 +519,7 @@ impl Database<'_> {
             Context { max_value: self.limits.max_value as u64, ..Context::unlimited(now, &Pages::default()) },
         );
         let (change, output) = ran.map_err(|rejection| self.failure_of(rejection))?;
+        check_expiry(&change, now)?;
         let request = match change {
             Change::Keep => return Ok(Reply::Encoded(output)),
             Change::Delete => WriteRequest::delete(id),
@@ -500,6 +530,14 @@ impl Database<'_> {
         self.server.node.submit(request.with_options(options)).await.map_err(Failure::of_write)?;
         Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
     }
+}
+
+/// Fails if a change that was computed at `now` has an expiry, although the time was unknown (I-CLOCK).
+pub(super) fn check_expiry(change: &Change, now: Wall) -> Result<(), Failure> {
+    if now == LONG_AGO && matches!(change, Change::Put(Entry { expires_at: Some(_), .. })) {
+        return Err(Failure::of_write(Error::unconfirmed_clock()));
+    }
+    Ok(())
 }
 
 /// Returns whether a read can see the key's expiry.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::database::{Database, newest_entry};
+use super::database::{Database, check_expiry, newest_entry};
 use super::failure::Failure;
 use super::session::Call;
 use crate::datatypes::atomic::{Change, Entry, Version};
@@ -70,10 +70,11 @@ impl Database<'_> {
         let read = ReadOptions { r, sloppy, timeout: write.timeout, ..ReadOptions::default() };
         let seen = self.server.node.get(id, read).await.map_err(Failure::of_read)?;
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
-        let (program, now) = (Program::single(call.args, self.protocol, 0), self.server.env.clock.wall());
+        let (program, now) = (Program::single(call.args, self.protocol, 0), self.time_of_write());
         let run = || program.run(entry.as_ref(), Version::default(), Context::unlimited(now, &Pages::default()));
         let ran = compute(program.is_heavy(entry.as_ref()), run).await;
         let (change, reply) = ran.map_err(|rejection| self.failure_of(rejection))?;
+        check_expiry(&change, now)?;
         // A write that changes nothing here must still replace concurrent states, such as a shorter expiry.
         let change = match (change, entry) {
             _ if reply.starts_with(b"-") => return Ok(Reply::Encoded(reply)),

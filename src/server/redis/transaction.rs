@@ -188,7 +188,10 @@ impl Session<'_> {
         let database = match needs_database {
             true => Some(self.database().await?),
             // A script may use keys that it does not declare.
-            false => self.existing_database(self.selected).ok().flatten().filter(|own| own.kind.is_atomic()),
+            false => match self.existing_database(self.selected) {
+                Ok(Some(own)) if own.kind.is_atomic() => Some(self.database().await?),
+                _ => None,
+            },
         };
         if let Some(database) = &database {
             calls.iter().try_for_each(|call| database.check_supports(call))?;

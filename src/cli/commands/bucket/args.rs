@@ -112,7 +112,7 @@ pub(super) enum BucketCommand {
     /// Delete a bucket and all its data.
     #[command(after_help = DELETE)]
     Delete(PurgeOrDeleteArgs),
-    /// Export or discard the keys that a bucket's creation has hidden.
+    /// Export or discard the keys that a bucket's creation, purge or delete has hidden.
     #[command(after_help = STRANDED)]
     Stranded(StrandedArgs),
 }
@@ -152,6 +152,9 @@ pub(super) struct PurgeOrDeleteArgs {
     /// Skip the confirmation prompt.
     #[arg(long)]
     pub(super) yes: bool,
+    /// Go on although unreachable members could acknowledge quorum writes. Such writes become stranded keys.
+    #[arg(long)]
+    pub(super) ignore_unreachable: bool,
     /// Timeout for the change, including the wait for any layout change in progress.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
     pub(super) wait: Duration,

@@ -24,7 +24,7 @@ use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
-use crate::kv::admin::{BucketDetails, BucketView, Precondition};
+use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::holds;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Env;
@@ -241,7 +241,7 @@ async fn report_progress(client: &Client, bucket: &Bucket) -> Infallible {
             && !waits_for.is_empty()
             && waits_for != reported
         {
-            note(&format!("waiting for {}: layout {layout} is not complete", waits_for.join(", ")));
+            note(&format!("waiting for {}, in layout {layout}", waits_for.join(", ")));
             reported = waits_for;
         }
     }
@@ -251,9 +251,9 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
     let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
     let what = if purge { "all data in" } else { "the settings and all data of" };
     confirm(&format!("{what} bucket {bucket} will be permanently deleted on every node. Continue?"), args.yes)?;
-    let ended = retry_while_layout_busy(Env::real().clock.now() + args.wait, async |left| match purge {
-        true => client.purge_bucket(&bucket, left).await,
-        false => client.delete_bucket(&bucket, &Precondition::default(), left).await,
+    let options = PurgeOptions::default().delete_settings(!purge).ignore_unreachable(args.ignore_unreachable);
+    let ended = retry_while_layout_busy(Env::real().clock.now() + args.wait, async |left| {
+        client.purge_bucket_with(&bucket, options, &Precondition::default(), left).await
     });
     let mut after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
     // Members that have the change are listed too, until it is complete.
@@ -266,7 +266,7 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
     }
     report_change(&after, if purge { "emptied" } else { "deleted" });
     if !after.waits_for.is_empty() {
-        warn("warning:", "writes through a member that has missed this will be discarded");
+        warn("warning:", "writes through a member that has missed this will become stranded keys");
     }
     match args.reach.output {
         Some(Format::Json) => print(&json(&after)?),

@@ -24,13 +24,13 @@ use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::cluster::{Fenced, HiddenWrite, WriteFences};
-use crate::dynamo::peers::Rank;
+use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError, WriteConditions};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Mono, ObjectId, StoreId};
+use crate::protocol::types::{Mono, ObjectId, StoreId, Wall};
 
 /// The part that this node plays for one version of a write.
 #[derive(Clone, Copy)]
@@ -119,7 +119,7 @@ impl Coordinator {
             }
             let generation = located.generation;
             let wrote = self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await;
-            if !wrote.as_ref().is_err_and(is_withdrawn) {
+            if !wrote.as_ref().is_err_and(|error| is_withdrawn(error) || error.code == ErrorCode::ClockDrift) {
                 return wrote;
             }
             let located = self.locate(id)?.with_trace(plan.trace);
@@ -206,9 +206,11 @@ impl Coordinator {
         deadline: Mono,
         guard: impl Send + 'static,
     ) -> Result<Acknowledged, Error> {
-        let env = &self.inner.env;
         let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
         withdrawal.check()?;
+        if plan.sets_expiry() || located.kind().data_type().is_some() {
+            self.inner.peers.clock().settled(deadline.since(self.inner.env.clock.now())).await;
+        }
         let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
         if idempotency_claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
             let caught_up = async {
@@ -240,8 +242,7 @@ impl Coordinator {
         }
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
-        // Expiry uses the coordinator's clock. A node whose clock is known to be wrong does not assign versions.
-        let expires_at = plan.expires_at(|| env.clock.wall());
+        let expires_at = expiry_of(&self.inner.peers, &plan)?;
         let write = causality::Write {
             payload: Payload { expires_at, ..plan.payload.clone() },
             supersedes: plan.supersedes.clone(),
@@ -314,4 +315,13 @@ impl Coordinator {
         );
         if soon { self.with_retry_after(error) } else { error }
     }
+}
+
+/// Returns the time at which the value of a write expires. Only a node whose clock is right may set one (I-CLOCK).
+fn expiry_of(peers: &Peers, plan: &WritePlan) -> Result<Option<Wall>, Error> {
+    if !plan.sets_expiry() {
+        return Ok(None);
+    }
+    let time = peers.clock().now();
+    if time.is_right() { Ok(plan.expires_at(|| time.wall)) } else { Err(Error::unconfirmed_clock()) }
 }

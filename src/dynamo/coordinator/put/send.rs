@@ -284,7 +284,7 @@ impl Coordinator {
     /// Returns whether a reread record has a sibling that the write with `dot` may not have seen. An owner compares its
     /// copy with the record that it receives, so its ack does not report that sibling.
     fn carries_unseen(&self, record: &Bytes, dot: Dot) -> bool {
-        let now = || self.inner.env.clock.wall();
+        let now = || self.inner.peers.clock().now().estimate();
         decode_object(record.clone()).is_ok_and(|object| object.has_unseen(|other| other == dot, now))
     }
 

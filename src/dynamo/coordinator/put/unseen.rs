@@ -144,7 +144,7 @@ impl Unseen {
 
     /// Returns the siblings that would keep a read from showing only this write.
     fn other_siblings(&self, merged: &Object) -> Vec<Dot> {
-        let now = self.coordinator.inner.env.clock.wall();
+        let now = self.coordinator.inner.peers.clock().now().earliest();
         let is_visible = |sibling: &&Sibling| sibling.is_live(now) || sibling.is_tombstone() && self.plan.adds_value();
         let dots = merged.siblings().iter().filter(is_visible).map(|sibling| sibling.dot);
         dots.filter(|dot| *dot != self.first.dot).collect()
