@@ -14,16 +14,16 @@ use crate::linearizable::{TIMEOUT, configure_bucket, id, wait_until};
 use crate::support::cpu;
 use crate::support::server::{Server, pause, start_all};
 
-const ONE_REGION: [&str; 3] = ["eu"; 3];
+pub(crate) const ONE_REGION: [&str; 3] = ["eu"; 3];
 
 /// Starts a node for each region. Without hints, a node that has missed a write stays behind.
-async fn start_cluster(root: &Path, regions: &[&str]) -> Vec<Server> {
+pub(crate) async fn start_cluster(root: &Path, regions: &[&str]) -> Vec<Server> {
     let mut servers = Server::cluster(regions.len(), root);
     for (index, (server, region)) in servers.iter_mut().zip(regions).enumerate() {
         server.set("node.name", &format!("n{index}"));
         server.set("node.region", region);
         server.set("node.hints.max_bytes", "0B");
-        server.set("cluster.partitions", "8");
+        server.set("cluster.partitions", "32");
         server.flags.push("--enable-faults".into());
     }
     start_all(&mut servers).await;
@@ -35,11 +35,11 @@ async fn start_cluster(root: &Path, regions: &[&str]) -> Vec<Server> {
 }
 
 /// Sets a fault on all links of a node.
-async fn fault(server: &Server, kind: FaultKind, ms: Option<i64>) {
+pub(crate) async fn fault(server: &Server, kind: FaultKind, ms: Option<i64>) {
     server.client().set_fault(&FaultRequest { ms, ..FaultRequest::new(kind) }).await.unwrap();
 }
 
-async fn heal(servers: &[Server]) {
+pub(crate) async fn heal(servers: &[Server]) {
     for server in servers {
         fault(server, FaultKind::Heal, None).await;
     }
@@ -72,7 +72,7 @@ async fn put(server: &Server, bucket: &str, key: &str, w: Level) -> Result<(), E
     submit(server, WriteRequest::put(id(bucket, key), "v"), w).await
 }
 
-async fn values(server: &Server, bucket: &str, key: &str) -> Vec<String> {
+pub(crate) async fn values(server: &Server, bucket: &str, key: &str) -> Vec<String> {
     let options = ReadOptions { r: Level::All, timeout: TIMEOUT, ..ReadOptions::default() };
     let read = server.client().get(id(bucket, key), options).await.unwrap();
     let values = read.siblings.into_iter().filter_map(|sibling| sibling.value);

@@ -57,6 +57,8 @@ mod routing;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod snapshots;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod two_faults;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod upkeep;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod usage;

@@ -1,5 +1,5 @@
-//! Uses linearizable and mergeable buckets, a change feed and Redis through every node of a cluster that runs two
-//! versions.
+//! Uses linearizable and mergeable buckets, TTLs, locks, a change feed and Redis through every node of a cluster that
+//! runs two versions.
 
 use reqwest::Method;
 
@@ -42,10 +42,26 @@ impl Format2 {
                 redis.expect(&[(&format!("RPUSH list-{key} item"), &length)]).await;
             }
             let key = format!("key-{}", self.updates);
+            self.check_expiry(writer, reader, stage).await;
             send(request(writer, Method::PUT, &format!("feed/{key}?timeout=10s")).body("value")).await;
             self.follow_until(reader, &key, stage).await;
         }
         println!("{stage}: every key has all {} updates, and the feed has shown each", self.updates);
+    }
+
+    /// Takes a lock and writes a value with a TTL, and checks those of this and all earlier stages.
+    async fn check_expiry(&self, writer: &Server, reader: &Server, stage: &str) {
+        let put = |server, bucket: &str, key: u64| {
+            request(server, Method::PUT, &format!("{bucket}/ttl-{key}?ttl=1h&timeout=10s")).body("1")
+        };
+        send(put(writer, "sessions", self.updates)).await;
+        send(put(writer, "registers", self.updates).header("if-none-match", "*")).await;
+        for key in 1..=self.updates {
+            let session = request(reader, Method::GET, &format!("sessions/ttl-{key}?timeout=10s"));
+            assert_eq!(send_for_json(session).await, 1, "{stage}");
+            let second_holder = put(reader, "registers", key).header("if-none-match", "*").send().await.unwrap();
+            assert_eq!(second_holder.status(), 412, "{stage}");
+        }
     }
 
     /// Reads the feed until it shows `key`, which it must do before it has caught up.

@@ -179,6 +179,11 @@ async fn open_data_directories(release: Release) {
     for server in &servers {
         server.wait_until_up(3).await;
     }
+    servers[0]
+        .wait_for("it warns only if a join would start format version 5", |status| {
+            status.attention.iter().any(|warning| warning.code == "join_ends_downgrade") != release.has_format_5()
+        })
+        .await;
     run_cli(&servers[0], "hints wait --timeout 60s");
     // The hint is older than the hint window, so `n1` turns it into an anti-entropy run for its partition.
     for _ in 0..1200 {

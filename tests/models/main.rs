@@ -13,6 +13,8 @@ mod backup_prune;
 #[cfg(feature = "unstable")]
 mod chain;
 mod clock;
+#[cfg(feature = "unstable")]
+mod clock_verdict;
 mod contexts;
 mod dot_uniqueness;
 mod expiry;

@@ -80,6 +80,7 @@ mod snapshots;
 mod steady_faults;
 mod sweep;
 mod transactions;
+mod unconfirmed_clock;
 mod watch;
 mod world;
 

@@ -1,6 +1,7 @@
-//! Bucket changes that meet writes, faults and each other (I-CREATE, I-SETTINGS).
+//! Bucket changes that meet writes, faults and each other (I-CREATE, I-SETTINGS, I-PURGE).
 
 mod creation;
+mod purge;
 mod settings;
 mod stranded;
 

@@ -94,3 +94,21 @@ fn change_that_has_lost_its_lease_is_undecided() {
     assert_eq!(sim(1, |time| change_that_outlasts_its_lease(time, None)), Err(ErrorCode::Undecided));
     assert_eq!(sim(1, |time| change_that_outlasts_its_lease(time, Some(TRUST_SETTINGS_LEASE))), Ok(2));
 }
+
+#[test]
+fn concurrent_changes_without_an_etag_all_succeed() {
+    sim(1, |time| async move {
+        let world = start(time, 3, None).await;
+        world.configure(BUCKET, json!({})).await;
+        world.delay(0, 1, 200 * MS);
+        world.delay(1, 2, 200 * MS);
+        let any = Precondition { matches: Some("*".into()), absent: false };
+        let until = time.now() + 25_000_000;
+        let client = async |number: u32| {
+            while time.now() < until {
+                assert_eq!(set(&world, number as usize % 3, &any, number).await, Ok(number));
+            }
+        };
+        futures_util::future::join_all((1..=16).map(client)).await;
+    });
+}

@@ -22,8 +22,9 @@ const TIMESTAMP_MARGIN: u64 = 2_000;
 /// The guarantees that a run's faults have left intact.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assumptions {
-    pub(super) has_true_clocks: bool,
-    /// Also needs a run without restarts, after which a fallback's timestamps, or those before the creation, lead the clock.
+    /// At most one clock is ever wrong.
+    pub(super) has_true_expiry: bool,
+    /// Needs true clocks, and no restarts, after which a fallback's timestamps, or those before the creation, lead the clock.
     pub(super) has_true_timestamps: bool,
     /// No disk has lost data, so one copy is enough.
     pub(super) keeps_every_copy: bool,
@@ -35,7 +36,7 @@ pub(super) struct Assumptions {
 
 impl Assumptions {
     pub(super) const ALL: Self = Self {
-        has_true_clocks: true,
+        has_true_expiry: true,
         has_true_timestamps: true,
         keeps_every_copy: true,
         has_overlapping_quorums: true,
@@ -49,6 +50,13 @@ pub(super) enum Rule {
     NeverWritten,
     AppliedTwice,
     Lost(Timing),
+    /// A quorum write with a TTL is missing.
+    ExpiredEarly {
+        is_mergeable: bool,
+    },
+    LostToEarlierPurge,
+    SettingWithoutEffect,
+    StartedWithOldSettings,
     SurvivedBlindWrite,
     SurvivedContext,
     SurvivedPurge,
@@ -60,7 +68,7 @@ pub(super) enum Rule {
 pub(super) struct Violation {
     pub(super) rule: Rule,
     pub(super) is_in_query: bool,
-    detail: String,
+    pub(super) detail: String,
 }
 
 impl fmt::Display for Violation {
@@ -120,10 +128,32 @@ impl Checker<'_> {
                 None if !self.must_see(write, read) => {}
                 None if is_present => self.coverage.count(Event::Kept(read.source)),
                 None if explained[item] => {}
-                None => return Some((item, Rule::Lost(write.call.timing))),
+                None => return Some((item, self.kind_of_loss(write))),
             }
         }
         None
+    }
+
+    fn kind_of_loss(&self, write: &Write) -> Rule {
+        if self.has_missed_purge(write) {
+            Rule::LostToEarlierPurge
+        } else if write.ttl.is_some() && write.reach != Reach::Few {
+            Rule::ExpiredEarly { is_mergeable: self.bucket.kind.is_mergeable() }
+        } else {
+            Rule::Lost(write.call.timing)
+        }
+    }
+
+    fn has_missed_purge(&self, write: &Write) -> bool {
+        self.purges
+            .iter()
+            .any(|purge| is_in_purged_generation(write, purge) && purge.call.succeeded_before(&write.call))
+    }
+
+    /// A write that follows a purge is stranded instead, but only on its coordinator's disk.
+    fn may_purge(&self, purge: &Purge, write: &Write) -> bool {
+        is_in_purged_generation(write, purge)
+            && !(self.assumed.keeps_every_copy && purge.call.succeeded_before(&write.call))
     }
 
     /// Returns whether every request with the reach `later` meets a replica that has the write.
@@ -155,14 +185,15 @@ impl Checker<'_> {
         let writes = &self.key.writes;
         let is_explained = |(item, write): (usize, &Write)| {
             // A creation may hide only what no quorum has acknowledged.
-            let may_be_stranded = write.reach == Reach::Few || write.call.outcome == Outcome::Unknown;
+            let may_be_stranded =
+                write.reach == Reach::Few || write.call.outcome == Outcome::Unknown || self.has_missed_purge(write);
             read.items.contains(&item)
                 || read.only_term.is_some_and(|term| !terms_of(item).contains(&term))
                 || write.is_delete
                 || write.is_cached
                 || may_be_stranded && self.key.stranded.contains(&item)
                 || self.may_have_expired(write, read)
-                || self.purges.iter().any(|purge| may_purge(purge, write) && purge.call.may_precede(&read.call))
+                || self.purges.iter().any(|purge| self.may_purge(purge, write) && purge.call.may_precede(&read.call))
         };
         let mut explained: Vec<_> = writes.iter().enumerate().map(is_explained).collect();
         loop {
@@ -181,7 +212,7 @@ impl Checker<'_> {
         let has_passed = |write: &Write| {
             let ttl = write.ttl.or(self.bucket.has(Feature::BucketTtl).then_some(BUCKET_TTL));
             let is_due = |ttl| write.call.began + micros(ttl) <= read.call.ended + EXPIRY_MARGIN;
-            write.call.may_precede(&read.call) && ttl.is_some_and(|ttl| is_due(ttl) || !self.assumed.has_true_clocks)
+            write.call.may_precede(&read.call) && ttl.is_some_and(|ttl| is_due(ttl) || !self.assumed.has_true_expiry)
         };
         // A counter, set or map expires as a whole.
         if self.bucket.kind.is_mergeable() { self.key.writes.iter().any(has_passed) } else { has_passed(write) }
@@ -210,7 +241,7 @@ impl Checker<'_> {
         };
         // A later update can extend the life of a counter, set or map.
         let is_expired = |ttl| {
-            self.assumed.has_true_clocks
+            self.assumed.has_true_expiry
                 && !self.bucket.kind.is_mergeable()
                 && write.call.outcome == Outcome::Applied
                 && write.call.ended + micros(ttl) + EXPIRY_MARGIN < read.call.began
@@ -242,6 +273,6 @@ impl Checker<'_> {
     }
 }
 
-fn may_purge(purge: &Purge, write: &Write) -> bool {
+fn is_in_purged_generation(write: &Write, purge: &Purge) -> bool {
     purge.generation.is_none_or(|generation| write.call.generation < generation)
 }

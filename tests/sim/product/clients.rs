@@ -98,10 +98,15 @@ pub(super) async fn run(bucket: &BucketRun<'_>) {
 
 async fn write_repeatedly(bucket: &BucketRun<'_>) {
     let run = bucket.run;
-    let until = run.cluster.time().now() + 5_000_000;
+    // Overlapping faults take longer to begin and be noticed.
+    let rounds = if run.plan.has_overlaps { 2 } else { 1 };
+    let until = run.cluster.time().now() + 5_000_000 * rounds as u64;
     let mut key = pick(run.entropy, &KEYS);
-    for _ in (0..MAX_ITEMS / WRITERS).take_while(|_| run.cluster.time().now() < until) {
+    for _ in (0..rounds * MAX_ITEMS / WRITERS).take_while(|_| run.cluster.time().now() < until) {
         run.pause().await;
+        if run.plan.has_overlaps {
+            run.cluster.time().sleep(SECOND / 3).await;
+        }
         // The next write of the same key may reach a replica that lacks this one.
         if run.entropy.chance(0.5) {
             key = pick(run.entropy, &KEYS);
@@ -129,10 +134,11 @@ pub(super) async fn write(
     if item == MAX_ITEMS {
         return;
     }
-    let is_delete = item > 0 && run.entropy.chance(0.25);
+    let is_delete = item > 0 && run.entropy.chance(if run.plan.has_overlaps { 0.1 } else { 0.25 });
     // An update that removes nothing has no use for a context.
     let (context, token) = context.filter(|_| is_delete || !plan.kind.is_mergeable()).unzip();
     let ttl = (!is_delete && plan.has(Feature::Ttl) && run.entropy.chance(0.2)).then_some(2 * SECOND);
+    let ttl = ttl.or((!is_delete && plan.has(Feature::LongTtl) && run.entropy.chance(0.7)).then_some(3600 * SECOND));
     let options = WriteOptions {
         w: level,
         sloppy: is_sloppy,
@@ -157,6 +163,7 @@ pub(super) async fn write(
         Ok(_) => run.coverage.count(Event::Acknowledged(call.kind)),
         Err(error) if error.outcome == Outcome::Unknown => run.coverage.count(Event::UnknownOutcome),
         Err(error) if is_limit(&error) => run.coverage.count(Event::RefusedByLimit),
+        Err(error) if error.code == ErrorCode::ClockDrift => run.coverage.count(Event::RefusedByClock),
         Err(_) => {}
     }
     let mut history = history.borrow_mut();

@@ -15,6 +15,11 @@ pub(super) enum Event {
     WriteBegan(Timing),
     UnknownOutcome,
     RefusedByLimit,
+    RefusedByClock,
+    /// A write had to use a changed setting, and did.
+    InForce,
+    /// The same through a node that was down during the change, and has just started.
+    InForceAtStart,
     /// A read had to show an item, and did.
     Kept(Source),
     /// A read had to lack an item, and did.
@@ -77,9 +82,7 @@ impl Coverage {
             Rule::SurvivedContext => Event::ReplacedByContext,
             Rule::SurvivedPurge => Event::Purged,
             Rule::SurvivedTtl => Event::Expired,
-            Rule::NeverWritten | Rule::AppliedTwice | Rule::Lost(_) | Rule::StrayRow => {
-                unreachable!("{rule:?} requires no absence")
-            }
+            _ => unreachable!("{rule:?} requires no absence"),
         });
     }
 
@@ -93,6 +96,25 @@ impl Coverage {
         if seeds >= 30 {
             expected.extend([Event::Kept(Source::GroupQuery), Event::Removed(Source::GroupQuery), Event::Expired]);
             expected.extend([Event::QueriedAfterPurge, Event::QueriedWithNewMember, Event::AllRestarted]);
+        }
+        expected.retain(|event| self.total(*event) == 0);
+        expected
+    }
+
+    /// Like [`Self::missing`], for the plans whose faults overlap.
+    pub(super) fn missing_for_overlaps(&self, seeds: u64) -> Vec<Event> {
+        let mut expected = Vec::new();
+        if seeds >= 4 {
+            expected.extend([Event::Kept(Source::Get), Event::InForce]);
+        }
+        if seeds >= 50 {
+            expected.extend([
+                Event::RefusedByClock,
+                Event::InForceAtStart,
+                Event::Purged,
+                Event::Stranded,
+                Event::Expired,
+            ]);
         }
         expected.retain(|event| self.total(*event) == 0);
         expected

@@ -1,8 +1,9 @@
 //! The cluster of a run, and its faults and layout changes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use quorate::env::{Entropy, Tasks};
 use quorate::node::Config;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -12,6 +13,7 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::rare;
 use quorate::sim::rollbacks::RollbackLog;
 use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
 
 use super::check::Assumptions;
 use super::coverage::Event;
@@ -82,6 +84,19 @@ async fn lose_writes(run: &Run<'_>) {
     }
 }
 
+/// Lets some healed cuts pass every message but the layouts for a while.
+async fn delay_layouts(run: &Run<'_>) {
+    let time = run.cluster.time();
+    let start = time.now();
+    let heals = run.plan.schedule.events.iter().filter(|event| matches!(event.fault, SimFault::Heal));
+    for heal in heals.filter(|_| run.plan.has_overlaps && run.entropy.chance(0.5)) {
+        time.until(start + heal.at.as_micros() as u64).await;
+        run.world.lose(|_, _, body| matches!(body, RequestBody::Layouts(_)));
+        time.sleep(2 * SECOND).await;
+        run.world.lose(|_, _, _| false);
+    }
+}
+
 /// Crashes all running nodes at once, and restarts them one by one.
 async fn restart_all(run: &Run<'_>) {
     let cluster = &run.cluster;
@@ -120,16 +135,20 @@ pub(super) async fn inject(run: &Run<'_>) -> Assumptions {
     let rollbacks = RollbackLog::new(cluster, &tasks);
     let length = if plan.has_churn { LENGTH } else { Duration::ZERO };
     let changes = churn(cluster, (run.seed, ChurnFocus::Layouts), length, &[], &rollbacks);
-    let losses = join(block_links(run), lose_writes(run));
+    let losses = join3(block_links(run), lose_writes(run), delay_layouts(run));
     let (_, churned, ..) = tokio::join!(Box::pin(scheduled), Box::pin(changes), Box::pin(add_node(run)), losses);
     tasks.cancel();
     run.coverage.add(Event::LayoutChanged, churned.layouts);
 
     let has_true_clocks = !plan.has_fault(&[SimFaultKind::ClockJump, SimFaultKind::ClockDrift]);
+    let clock_of = |fault: &SimFault| {
+        fault.machine().filter(|_| matches!(fault, SimFault::ClockJump { .. } | SimFault::ClockDrift { .. }))
+    };
+    let wrong_clocks: BTreeSet<_> = plan.schedule.events.iter().filter_map(|event| clock_of(&event.fault)).collect();
     let has_restarts = plan.full_restart.is_some()
         || plan.schedule.events.iter().any(|event| matches!(event.fault, SimFault::Restart { .. }));
     Assumptions {
-        has_true_clocks,
+        has_true_expiry: wrong_clocks.len() <= 1,
         has_true_timestamps: has_true_clocks && !has_restarts && !plan.changes_members(),
         keeps_every_copy: !plan.changes_members() && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]),
         has_overlapping_quorums: churned.rolled_back == 0,

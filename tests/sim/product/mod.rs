@@ -2,7 +2,8 @@
 //!
 //! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`], [`queries`]
 //! and a [`feed`] consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must
-//! come to [`rest`], and each bucket's [`history`] must pass the [`check`].
+//! come to [`rest`], and each bucket's [`history`] must pass the [`check`]. In plans whose faults [`overlap`] with a wrong
+//! clock, further operators check the [`settings`].
 
 mod check;
 mod clients;
@@ -13,14 +14,19 @@ mod history;
 mod items;
 mod multi_key;
 mod operator;
+mod overlap;
 mod plan;
 mod queries;
 mod query_rules;
 mod reshaping;
 mod rest;
 mod run;
+mod settings;
 
-use quorate::env::unstable::{IGNORE_FENCE, KEEP_UNSEEN_VERSIONS};
+use quorate::env::unstable::{
+    CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT, SERVE_WITHOUT_SETTINGS,
+    TRUST_LONE_CLOCK, TRUST_REACHABLE_CLOCKS,
+};
 
 use self::check::Rule;
 use self::coverage::{Coverage, Event};
@@ -65,11 +71,16 @@ fn no_seed_has_a_wrong_query_among_lagging_replicas() {
     assert!(count < 4 || answers_enough, "two thirds of the queries during the faults failed");
 }
 
+#[test]
+fn no_seed_loses_a_write_or_a_setting_when_faults_overlap() {
+    let (count, coverage) = sweep(Plan::with_overlaps, quick_or_full(4, 500));
+    assert_eq!(coverage.missing_for_overlaps(count), [], "the runs never exercised these");
+}
+
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.
-fn search(first: u64, bug: &'static str, wanted: Rule) {
+fn search(plan_of: fn(u64) -> Plan, first: u64, bug: &'static str, wanted: Rule) {
     for seed in search_seeds(first, 200) {
-        let Err(Failure::Violations(found)) = simulate(seed, &Plan::basic(seed), Some(bug), &Coverage::default())
-        else {
+        let Err(Failure::Violations(found)) = simulate(seed, &plan_of(seed), Some(bug), &Coverage::default()) else {
             continue;
         };
         if let Some(violation) = found.iter().find(|violation| violation.rule == wanted) {
@@ -82,15 +93,40 @@ fn search(first: u64, bug: &'static str, wanted: Rule) {
 
 #[test]
 fn without_fences_a_write_that_races_with_a_creation_is_lost() {
-    search(19, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
+    search(Plan::basic, 19, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
 }
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(35, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(Plan::basic, 35, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(20, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(Plan::basic, 20, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+}
+
+#[test]
+fn without_a_majority_of_all_clocks_a_quorum_write_expires_early() {
+    search(Plan::with_overlaps, 18, TRUST_REACHABLE_CLOCKS, Rule::ExpiredEarly { is_mergeable: false });
+}
+
+#[test]
+fn without_a_lasting_verdict_a_cut_off_clock_resets_a_mergeable_value() {
+    search(Plan::with_overlaps, 5, TRUST_LONE_CLOCK, Rule::ExpiredEarly { is_mergeable: true });
+}
+
+#[test]
+fn without_a_read_at_startup_a_node_uses_old_settings() {
+    search(Plan::with_overlaps, 12, SERVE_WITHOUT_SETTINGS, Rule::StartedWithOldSettings);
+}
+
+#[test]
+fn without_the_layout_of_a_majority_a_change_has_no_effect() {
+    search(Plan::with_overlaps, 4, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
+}
+
+#[test]
+fn without_its_check_and_marks_a_purge_loses_later_writes() {
+    search(Plan::with_overlaps, 54, PURGE_DESPITE_CUT, Rule::LostToEarlierPurge);
 }

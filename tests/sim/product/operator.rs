@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::BucketAdmin as _;
+use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
 use quorate::sim::faults::SimFaultKind;
 use quorate::{Error, ErrorCode};
 use serde_json::{Value, json};
@@ -77,8 +77,14 @@ async fn configure(bucket: &BucketRun<'_>) -> Result<(), Error> {
 
 async fn purge(bucket: &BucketRun<'_>) {
     let mut call = bucket.begin(bucket.run.any_machine());
-    let view =
-        bucket.send(&mut call, async |_, node| node.purge_bucket(bucket.plan.name.clone(), 3 * SECOND).await).await;
+    let options =
+        PurgeOptions::default().ignore_unreachable(bucket.run.plan.has_overlaps && bucket.run.entropy.chance(0.5));
+    let name = bucket.plan.name.clone();
+    let view = bucket
+        .send(&mut call, async |_, node| {
+            node.purge_bucket_with(name, options, Precondition::default(), 4 * SECOND).await
+        })
+        .await;
     bucket.history.borrow_mut().purges.push(Purge { call, generation: view.ok().map(|view| view.generation) });
 }
 
@@ -86,7 +92,7 @@ pub(super) async fn manage(bucket: &BucketRun<'_>) {
     let BucketRun { run, plan, .. } = bucket;
     let mut is_created = false;
     for step in 0..STEPS {
-        if step > 0 && plan.has(Feature::Purges) && run.entropy.chance(0.3) {
+        if step > 0 && plan.has(Feature::Purges) && run.entropy.chance(if run.plan.has_overlaps { 0.5 } else { 0.3 }) {
             purge(bucket).await;
         } else if !is_created || run.entropy.chance(0.4) {
             match configure(bucket).await {
@@ -99,9 +105,12 @@ pub(super) async fn manage(bucket: &BucketRun<'_>) {
                 Err(error) => assert_ne!(error.code, ErrorCode::Internal, "{error}"),
             }
         }
-        run.cluster.time().sleep(SECOND / 4).await;
+        run.cluster.time().sleep(if run.plan.has_overlaps { SECOND } else { SECOND / 4 }).await;
         run.pause().await;
-        if !bucket.has_writers.get() && is_created {
+        // A further purge would excuse every loss.
+        let has_purged =
+            run.plan.has_overlaps && bucket.history.borrow().purges.iter().any(|it| it.generation.is_some());
+        if has_purged || !bucket.has_writers.get() && is_created {
             return;
         }
     }

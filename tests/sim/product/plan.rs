@@ -7,6 +7,7 @@ use quorate::Bucket;
 use quorate::env::Entropy;
 use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
 
+use super::overlap;
 use crate::link_faults::{LinkFault, LinkFaultKind};
 use crate::sloppy::SECOND;
 use crate::sweep::{pick, up_to};
@@ -56,6 +57,8 @@ impl Kind {
 pub(super) enum Feature {
     /// Some writes have a TTL.
     Ttl,
+    /// Most writes have a TTL that outlasts the run.
+    LongTtl,
     /// The bucket has a default TTL.
     BucketTtl,
     Groups,
@@ -171,6 +174,9 @@ pub(super) struct Plan {
     pub(super) reshaping: Option<Reshaping>,
     /// Whether the nodes take turns to miss writes.
     pub(super) has_lagging_replicas: bool,
+    pub(super) has_overlaps: bool,
+    /// The time until which operators change the settings of a further bucket.
+    pub(super) changes_settings_until: Option<Duration>,
 }
 
 impl Plan {
@@ -197,6 +203,33 @@ impl Plan {
             bucket
                 .features
                 .retain(|feature| feature.suits(kind) && !matches!(feature, Feature::Limits | Feature::Feed));
+        }
+        plan
+    }
+
+    /// Returns a plan in which one clock is wrong during the other faults, and many writes expire or meet a purge.
+    pub(super) fn with_overlaps(seed: u64) -> Self {
+        let entropy = &Entropy::seeded(seed ^ 0x006f_7665_726c_6170);
+        let mut plan = Self {
+            nodes: pick(entropy, &[3, 3, 5]),
+            has_regions: false,
+            distance: MS * pick(entropy, &[0, 10, 40]),
+            has_overlaps: true,
+            ..Self::basic(seed).without_outages()
+        };
+        plan.schedule.options.kinds = [SimFaultKind::ClockJump].into();
+        plan.schedule.events = overlap::events(entropy, plan.nodes);
+        // Layout changes wait for each other, so a seed concentrates on purges, on settings or on expiry.
+        let main = pick(entropy, &[Feature::Purges, Feature::BucketTtl, Feature::LongTtl]);
+        plan.changes_settings_until = (main == Feature::BucketTtl).then(|| 3 * SECOND + up_to(entropy, LENGTH / 2));
+        plan.buckets.truncate(if main == Feature::LongTtl { 4 } else { 2 });
+        for bucket in &mut plan.buckets {
+            bucket.kind = pick(entropy, &Kind::ALL);
+            bucket.start = Start::OnceVisible;
+            bucket.created_after /= 8;
+            bucket.features.retain(|_| entropy.chance(0.3));
+            bucket.features.extend([main, Feature::WeakWrites, Feature::Transactions]);
+            bucket.features.retain(|feature| feature.suits(bucket.kind));
         }
         plan
     }
@@ -247,6 +280,8 @@ impl Plan {
             full_restart: entropy.chance(0.2).then(|| up_to(entropy, LENGTH - 2 * SECOND)),
             reshaping: None,
             has_lagging_replicas: false,
+            has_overlaps: false,
+            changes_settings_until: None,
         };
         // The faults that lose a copy are safe only while the other owners stay.
         let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);
@@ -328,7 +363,11 @@ fn fault_profile(entropy: &Entropy, nodes: usize, has_churn: bool) -> Profile {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, has_regions, distance, has_churn, has_gc, schedule, .. } = self;
-        writeln!(f, "{}", schedule.options)?;
+        if self.has_overlaps {
+            writeln!(f, "{:?}", schedule.events)?;
+        } else {
+            writeln!(f, "{}", schedule.options)?;
+        }
         writeln!(f, "{:?}, full restart: {:?}, reshaping: {:?}", self.link_outages, self.full_restart, self.reshaping)?;
         write!(f, "{nodes} nodes, regions: {has_regions}, distance: {distance:?}, churn: {has_churn}, GC: {has_gc}")
     }

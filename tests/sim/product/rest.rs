@@ -1,9 +1,10 @@
 //! The end of a run. Without faults, the cluster must settle and serve again, and all ways to read a key must agree.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-use quorate::kv::admin::BucketAdmin as _;
+use futures_util::future::{join_all, try_join_all};
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::sim::layouts::settled;
 use quorate::{Bucket, Error, Level, WriteOptions};
 use serde_json::json;
@@ -11,7 +12,7 @@ use serde_json::json;
 use super::clients::{self, Consistency, KEYS, Route};
 use super::coverage::Event;
 use super::items::{TERMS, adding, items_in, lasting_items_in, terms_of};
-use super::plan::{Feature, Kind};
+use super::plan::{BucketPlan, Feature, Kind, LENGTH};
 use super::queries::{self, BUCKET_INDEX, Query};
 use super::run::{BucketRun, Run};
 use super::{faults, feed, operator};
@@ -35,12 +36,17 @@ pub(super) async fn check(run: &Run<'_>, buckets: &[BucketRun<'_>]) -> Result<()
     }
     let check_health = |allows_stranded_keys: bool| {
         let mut problems = cluster.health_problems_excluding(&outside);
-        problems.retain(|problem| !(allows_stranded_keys && problem.contains("before it was created")));
+        problems.retain(|problem| !(allows_stranded_keys && problem.contains("cannot read some keys")));
         let has_hints = |machine: &&usize| cluster.node(**machine).unwrap().replica().hints().total() != (0, 0);
         problems.extend(members.iter().filter(has_hints).map(|machine| format!("n{machine} has hints")));
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     };
     eventually(run, "recover", async || check_health(true)).await?;
+    let settings_plan = BucketPlan::plain(Kind::Siblings);
+    let settings_bucket = run.plan.changes_settings_until.map(|_| BucketRun::new(run, &settings_plan));
+    if let Some(bucket) = &settings_bucket {
+        eventually(run, "export stranded keys", async || export_stranded_keys(bucket, any_member()).await).await?;
+    }
     for bucket in buckets {
         eventually(run, "export stranded keys", async || export_stranded_keys(bucket, any_member()).await).await?;
     }
@@ -86,6 +92,23 @@ async fn lift_limits(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Error
         settings[limit] = json!(null);
     }
     bucket.run.cluster.kv(machine).unwrap().ensure_bucket(bucket.plan.name.clone(), settings).await
+}
+
+/// Exports the stranded keys whenever a leaving member has some, because it waits for that. Never returns.
+pub(super) async fn release_leaving_members(run: &Run<'_>, buckets: &[BucketRun<'_>]) -> Infallible {
+    run.cluster.time().sleep(2 * LENGTH).await;
+    loop {
+        for (machine, node) in (0..run.cluster.len()).filter_map(|machine| Some((machine, run.cluster.node(machine)?)))
+        {
+            let store = node.replica().identity().store();
+            let is_leaving = node.layouts().newest().is_some_and(|it| it.leaving().any(|member| member.store == store));
+            if is_leaving && node.status().attention.iter().any(|warning| warning.code == "stranded_keys") {
+                // The next round repeats a failed export.
+                let _ = join_all(buckets.iter().map(|bucket| export_stranded_keys(bucket, machine))).await;
+            }
+        }
+        run.cluster.time().sleep(10 * SECOND).await;
+    }
 }
 
 /// Records the bucket's stranded keys, and discards them.

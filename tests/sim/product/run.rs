@@ -16,7 +16,7 @@ use super::coverage::{Coverage, Event};
 use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
-use super::{clients, faults, feed, operator, queries, reshaping, rest};
+use super::{clients, faults, feed, operator, queries, reshaping, rest, settings};
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
@@ -153,11 +153,23 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         Box::pin(reshaping::prepare(&run)).await.map_err(Failure::NoRest)?;
         let buckets: Vec<_> = plan.buckets.iter().map(|bucket| BucketRun::new(&run, bucket)).collect();
         let workload = join(join_all(buckets.iter().map(BucketRun::exercise)), queries::delay_builds(&run));
-        let (assumed, reshaped, _) =
-            tokio::join!(Box::pin(faults::inject(&run)), Box::pin(reshaping::perform(&run)), workload);
-        let at_rest = match reshaped {
-            Ok(()) => Box::pin(rest::check(&run, &buckets)).await,
-            Err(reason) => Err(reason),
+        let phases = async {
+            let (assumed, reshaped, _, wrong_setting) = tokio::join!(
+                Box::pin(faults::inject(&run)),
+                Box::pin(reshaping::perform(&run)),
+                workload,
+                Box::pin(settings::run(&run))
+            );
+            let at_rest = match reshaped {
+                Ok(()) => Box::pin(rest::check(&run, &buckets)).await,
+                Err(reason) => Err(reason),
+            };
+            (assumed, at_rest, wrong_setting)
+        };
+        let (assumed, at_rest, wrong_setting) = tokio::select! {
+            biased;
+            ended = Box::pin(phases) => ended,
+            never = Box::pin(rest::release_leaving_members(&run, &buckets)) => match never {},
         };
 
         let tally = run.cluster.tally();
@@ -167,7 +179,7 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         run.cluster.end();
         let check =
             |bucket: &BucketRun<'_>| check::violations(bucket.plan, &bucket.history.borrow(), assumed, coverage);
-        let violations: Vec<_> = buckets.iter().flat_map(check).collect();
+        let violations: Vec<_> = buckets.iter().flat_map(check).chain(wrong_setting).collect();
         if violations.is_empty() { at_rest.map_err(Failure::NoRest) } else { Err(Failure::Violations(violations)) }
     })
 }
