@@ -84,8 +84,8 @@ fn rewritten_key_survives_old_hinted_tombstone() {
             cluster.crash(holder, CrashKind::Killed);
             cluster.disk(holder, |disk| disk.roll_back());
             cluster.start(holder).await.unwrap();
-            assert!(cluster.wait_until_healthy(2 * MINUTE).await, "{:?}", cluster.health_problems());
             assert!(quorum_hint_count(holder) > 0, "seed {seed}: it has the tombstone again");
+            assert!(cluster.wait_until_healthy(2 * MINUTE).await, "{:?}", cluster.health_problems());
             frames.redeliver_all().await;
             time.sleep(2 * MINUTE).await;
             for at in &owners {

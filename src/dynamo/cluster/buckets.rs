@@ -47,6 +47,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 struct HashedTable {
     table: SettingsTable,
     hash: [u8; 16],
+    changed_at: Mono,
 }
 
 /// Manager of this node's copy of the gossiped bucket settings. Clones share state.
@@ -165,7 +166,7 @@ impl BucketSettingsManager {
                 table.merge(&bucket, &settings);
             }
         }
-        let current = ArcSwap::from_pointee(HashedTable { hash: table.hash(), table });
+        let current = ArcSwap::from_pointee(HashedTable { hash: table.hash(), table, changed_at: env.clock.now() });
         let (flushing, changes) = (tokio::sync::Mutex::default(), watch::channel(0).0);
         let inner = Inner { env: env.clone(), replica, peers, manager, current, flushing, changes };
         Ok(Self { inner: Arc::new(inner) })
@@ -196,6 +197,11 @@ impl BucketSettingsManager {
     #[must_use]
     pub fn hash(&self) -> String {
         format!("{:032x}", u128::from_be_bytes(self.inner.current.load().hash))
+    }
+
+    /// Returns the time at which this node loaded or last changed its table.
+    pub(crate) fn changed_at(&self) -> Mono {
+        self.inner.current.load().changed_at
     }
 
     pub(crate) fn table_hash(&self) -> [u8; 16] {
@@ -233,7 +239,7 @@ impl BucketSettingsManager {
         if !records.is_empty() {
             inner.replica.persist_meta(records).await?;
         }
-        inner.current.store(Arc::new(HashedTable { hash: table.hash(), table }));
+        inner.current.store(Arc::new(HashedTable { hash: table.hash(), table, changed_at: inner.env.clock.now() }));
         inner.changes.send_modify(|count| *count += 1);
         inner.replica.delete_meta(gone.iter().map(settings_key).collect()).await
     }

@@ -116,11 +116,14 @@ impl Catalog {
         for member in newest.members() {
             let ack = snapshot.trackers.of(member.store).ack;
             let is_healthy = up.has_working_disk(member.store) && up.accepts_writes(member.store, false);
+            let may_lack_settings = || settings.is_configured() && !has_same_table(member.node);
             let is_behind = if is_healthy || member.store == snapshot.me {
-                // A healthy member gets each change at once, and gossip brings its tracker after a start.
+                // A member that is up gets each change at once, and gossip brings its tracker after a start.
+                let has_returned = up.get(member.store).is_some_and(|peer| peer.since > node.buckets.changed_at());
                 (1..newest.version()).contains(&ack)
+                    || member.store != snapshot.me && has_returned && may_lack_settings()
             } else {
-                !has_majority || ack < newest.version() || settings.is_configured() && !has_same_table(member.node)
+                !has_majority || ack < newest.version() || may_lack_settings()
             };
             if is_behind && !names.contains(&member.name) {
                 names.push(member.name.clone());

@@ -134,6 +134,7 @@ async fn change_during_a_cut_names_the_members_that_lack_it() {
     cut_off(&servers, 3).await;
     let names_both = |view: BucketView| ["n3", "n4"].iter().all(|name| view.waits_for.iter().any(|it| it == name));
     assert!(names_both(replace(&servers[0], json!({"ttl": null})).await.unwrap()));
+    servers[0].wait_until_up(3).await;
     servers[1].wait_until_up(3).await;
     assert!(names_both(view(&servers[1]).await));
     heal(&servers).await;

@@ -62,6 +62,7 @@ async fn fast_clock_behind_a_cut_resets_no_counter_and_takes_writes_without_an_e
     submit(&servers[0], add("expiring", 100), Level::All, TEN_MINUTES).await.unwrap();
     skew(&servers[2], HOUR_MS).await;
     cut_off(&servers, 2).await;
+    servers[0].wait_until_up(2).await;
     servers[2].wait_until_up(1).await;
     servers[2].wait_for("it takes writes alone", |status| !is_blocked(status)).await;
     let refused = submit(&servers[2], add("expiring", 1), Level::One, Lifetime::Unsaid).await;

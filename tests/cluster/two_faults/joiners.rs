@@ -56,17 +56,15 @@ async fn aborted_joiner_in_a_new_region_acknowledges_no_cache_write() {
     let servers = start_with_joiner(root.path()).await;
     let client = servers[3].client();
     let joining = client.ring().await.unwrap().version;
-    fault(&servers[3], FaultKind::Cut, None).await;
-    let has_lost_joiner = |status: &Status| status.members.iter().any(|member| member.state == "down");
-    servers[0].wait_for("the joiner is down", has_lost_joiner).await;
+    // The broken link keeps the join from beginning again. An abort would remove a joiner that n0 finds down.
+    super::set_link(&servers[3], 2, FaultKind::Cut).await;
+    let sees_all = |status: &Status| status.members.len() == 4 && status.members.iter().all(|it| it.state != "down");
+    servers[0].wait_for("the joiner is up", sees_all).await;
     quorate(&servers[0], &["layout", "abort"]).unwrap();
-    wait_until("the join is aborted", async || servers[0].client().ring().await.unwrap().version > joining).await;
-    // The broken link to n2 keeps the join from beginning again.
-    super::set_link(&servers[3], 0, FaultKind::Heal).await;
-    super::set_link(&servers[3], 1, FaultKind::Heal).await;
     wait_until("the joiner knows", async || client.ring().await.unwrap().version > joining).await;
     for w in [Level::Quorum, Level::All] {
         let written = submit(&servers[3], WriteRequest::put(id("cache", "k"), "v"), w, Lifetime::Unsaid).await;
-        assert_eq!(written.unwrap_err().code, ErrorCode::QuorumUnavailable);
+        let error = written.unwrap_err();
+        assert_eq!(error.code, ErrorCode::QuorumUnavailable, "{error}");
     }
 }

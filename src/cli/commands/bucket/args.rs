@@ -82,8 +82,9 @@ Examples:
 
 const STRANDED: &str = "\
 A cache, a linearizable or mergeable bucket, or one with group_by cannot read keys that were written before its
-creation. A member that was unreachable then keeps such keys, and `quorate status` reports them. This command prints
-them in the format of `quorate export`. They can include values that a client has since replaced or deleted.
+creation. A member that was unreachable then keeps such keys, as it keeps its writes after a purge or delete that it
+missed. `quorate status` reports them, and this command prints them in the format of `quorate export`. They can include
+values that a client has since replaced or deleted.
 
 Examples:
   quorate bucket stranded orders >stranded.jsonl
