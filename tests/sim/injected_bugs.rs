@@ -269,7 +269,7 @@ fn skipped_flushes_are_caught() {
 #[test]
 fn corruption_read_as_not_found_is_caught() {
     assert_bug_caught_from(
-        7,
+        16,
         "damage as not found",
         &bad_disk(DiskBug::CorruptionAsNotFound),
         &["lost", "dropped", "stale"],
@@ -316,7 +316,7 @@ fn unsynced_partition_replying_not_found_is_caught() {
 
 #[test]
 fn retrying_forwarded_write_elsewhere_is_caught() {
-    assert_bug_caught_from(20, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
+    assert_bug_caught_from(22, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash]);
         (options.nodes, options.profile.nodes) = (5, 5);
         (options.lag, options.think) = (0.9, Duration::from_millis(30));

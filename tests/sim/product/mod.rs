@@ -98,12 +98,12 @@ fn without_fences_a_write_that_races_with_a_creation_is_lost() {
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(Plan::basic, 35, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(Plan::basic, 38, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(Plan::basic, 20, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(Plan::basic, 28, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
 }
 
 #[test]

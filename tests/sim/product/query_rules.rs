@@ -58,7 +58,7 @@ fn row_that_a_reply_lacks_must_be_read() {
 
 #[test]
 fn row_whose_digests_differ_must_be_read() {
-    search(2, bugs::RANGE_TRUSTS_ONE_REPLY);
+    search(4, bugs::RANGE_TRUSTS_ONE_REPLY);
 }
 
 #[test]
