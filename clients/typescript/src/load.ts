@@ -19,8 +19,6 @@ import { abortable, backoff, checkDuration, Latch, sleep } from './time.js';
 /** A lease lapses after three seconds. That leaves time for a second node if the first is frozen. */
 const RENEW_INTERVAL_MS = 1000;
 const RENEW_TIMEOUT_MS = 2000;
-/** A lease lapses after this time even if it is renewed. */
-const MAX_LOAD_TIME_MS = 30_000;
 /** The limit on the wait for another caller's load, and the default for a lease. It outlasts a hung loader's lease. */
 const MAX_WAIT_MS = 60_000;
 
@@ -312,9 +310,8 @@ export class Load<T> {
     try {
       // That load began before this lease, so its value must not fill the cache.
       const shared = this.#adopt(this.#caller.finished());
-      const began = performance.now();
       const loaded = shared ?? (await this.#load());
-      const isFilled = !shared && (await this.#fill(lease, loaded, performance.now() - began));
+      const isFilled = !shared && (await this.#fill(lease, loaded));
       if (!isFilled) void this.#updateLease('release', lease);
       return loaded.value;
     } catch (error) {
@@ -336,11 +333,7 @@ export class Load<T> {
   }
 
   /** Returns whether a node has accepted the result of the load. */
-  async #fill(lease: string, { data, codecFailure }: Loaded<T>, loadTimeMs: number): Promise<boolean> {
-    if (loadTimeMs > MAX_LOAD_TIME_MS) {
-      const detail = `the load outlasted its lease of ${MAX_LOAD_TIME_MS} ms, so its value may not be cached`;
-      this.#report('slow_load', slowLoadError(detail));
-    }
+  async #fill(lease: string, { data, codecFailure }: Loaded<T>): Promise<boolean> {
     if (codecFailure) {
       this.#report('not_stored', codecFailure.error);
       return false;

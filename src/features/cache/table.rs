@@ -21,6 +21,8 @@ use crate::protocol::types::sync::Mutex;
 const STRIPES: usize = 256;
 /// Maximum number of keys loading at once on a node.
 const MAX_LOADS: usize = 4096;
+/// Maximum number of loaders that may still fill one key.
+const MAX_GRANTS_PER_KEY: usize = 4;
 /// Microseconds by which an entry must be newer than another region's write to survive it. The version clocks of two
 /// regions differ by up to their latency.
 const REGION_CLOCK_MARGIN: u64 = 1_000_000;
@@ -61,7 +63,8 @@ pub(super) struct Load {
 /// A load's right to fill its key.
 struct Grant {
     load: Arc<Load>,
-    started: Mono,
+    /// The time from which another reader may load the key too.
+    exclusive_until: Mono,
     expires: Mono,
     /// The version of the loaded record: the version clock when the load began.
     version: u64,
@@ -70,7 +73,8 @@ struct Grant {
 #[derive(Default)]
 struct Stripe {
     invalidations: u64,
-    grants: BTreeMap<OwnedKey, Grant>,
+    /// Oldest first. A key has several if callers have stopped waiting for a slow loader.
+    grants: BTreeMap<OwnedKey, Vec<Grant>>,
 }
 
 /// The effect of a load that was not revoked.
@@ -190,7 +194,8 @@ impl Table {
         }
         let Some(id) = load_id else { return Ok(Step::Serve(Found::new(LookupOutcome::Miss, None))) };
         let key = owned_key(target);
-        let running = stripe.grants.get(&key).filter(|grant| now < grant.expires);
+        let running = stripe.grants.get(&key).and_then(|grants| grants.last());
+        let running = running.filter(|grant| now < grant.expires.min(grant.exclusive_until));
         // A load from before a possible invalidation must not serve a reader from after it. Without a backing bucket, the
         // loaded entry is revalidated instead, which spares the source.
         let is_backed = target.bucket.backing().is_some();
@@ -203,7 +208,7 @@ impl Table {
             return Ok(Step::Serve(Found::new(LookupOutcome::Stale, entry)));
         }
         if let Some(grant) = running {
-            return Ok(Step::Wait(grant.load.result.subscribe(), grant.expires));
+            return Ok(Step::Wait(grant.load.result.subscribe(), grant.expires.min(grant.exclusive_until)));
         }
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
             Error::refused(ErrorCode::Overloaded, format!("this node is already loading {MAX_LOADS} keys; retry later"))
@@ -213,13 +218,20 @@ impl Table {
         let is_own = target.bucket.source != Source::Callers;
         let expires = now + if is_own { LEASE_TIME + target.bucket.load_timeout() } else { LEASE_TIME };
         let version = self.suspicion.contacts.tick().max(self.peek(target).map_or(0, |entry| entry.record.version + 1));
-        stripe.grants.insert(key, Grant { load: Arc::clone(&load), started: now, expires, version });
+        let exclusive_until = expires.max(now + MAX_LOAD_TIME);
+        let grants = stripe.grants.entry(key).or_default();
+        grants.retain(|grant| !is_own && now < grant.expires);
+        // The oldest loaders are the closest to their results.
+        grants.truncate(MAX_GRANTS_PER_KEY - 1);
+        grants.push(Grant { load: Arc::clone(&load), exclusive_until, expires, version });
         Ok(Step::Load(load, entry))
     }
 
     pub(super) fn renew(&self, target: &Target, id: u64, now: Mono) {
-        if let Some(grant) = self.lock(target).grants.get_mut(&owned_key(target)).filter(|grant| grant.load.id == id) {
-            grant.expires = (now + LEASE_TIME).min(grant.started + MAX_LOAD_TIME);
+        let mut stripe = self.lock(target);
+        let mut grants = stripe.grants.get_mut(&owned_key(target)).into_iter().flatten();
+        if let Some(grant) = grants.find(|grant| grant.load.id == id) {
+            grant.expires = now + LEASE_TIME;
         }
     }
 
@@ -234,8 +246,18 @@ impl Table {
     ) -> Option<Finished> {
         let now = self.env.clock.now();
         let (mut stripe, key) = (self.lock(target), owned_key(target));
-        let version = stripe.grants.get(&key).filter(|grant| grant.load.id == id)?.version;
-        let (grant, previous) = (stripe.grants.remove(&key)?, self.peek(target));
+        let grants = stripe.grants.get_mut(&key)?;
+        let position = grants.iter().position(|grant| grant.load.id == id)?;
+        let grant = grants.remove(position);
+        if loaded.is_some() {
+            // The earlier loads would replace this value with an older one.
+            grants.drain(..position);
+        }
+        if grants.is_empty() {
+            stripe.grants.remove(&key);
+        }
+        let version = grant.version;
+        let previous = self.peek(target);
         let Some(loaded) = loaded else {
             previous.inspect(|stale| stale.record_failed_load(now));
             if let Some(error) = error {
@@ -340,7 +362,10 @@ impl Table {
     pub(super) fn drop_lapsed_leases(&self, now: Mono) {
         if self.running_loads() > 0 {
             for stripe in &self.stripes {
-                stripe.lock().grants.retain(|_, grant| now < grant.expires);
+                stripe.lock().grants.retain(|_, grants| {
+                    grants.retain(|grant| now < grant.expires);
+                    !grants.is_empty()
+                });
             }
         }
     }

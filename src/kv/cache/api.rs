@@ -13,7 +13,7 @@ pub(crate) type CachedKeys = (Vec<Bytes>, Option<ListCursor>);
 
 /// Time after which a lease lapses unless it is renewed.
 pub(crate) const LEASE_TIME: Duration = Duration::from_secs(3);
-/// Time after which a lease lapses even if it is renewed, so that a hung loader does not block its key.
+/// Time after which another caller gets a lease too, so that a hung loader does not block its key.
 pub(crate) const MAX_LOAD_TIME: Duration = Duration::from_secs(30);
 
 /// Returns the error of a request that expects a cache, and finds a store bucket.

@@ -160,10 +160,6 @@ pub(crate) struct Miss<'a> {
 }
 
 impl Miss<'_> {
-    pub(crate) const fn has_lease(&self) -> bool {
-        self.lease.is_some()
-    }
-
     /// Returns the expired value, if the bucket allows it to replace a failed load.
     pub(crate) fn stale_value(&self) -> Option<Value> {
         latest(&self.before)

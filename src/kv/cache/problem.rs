@@ -22,7 +22,7 @@ pub enum CacheProblemKind {
     Undecodable,
     /// The loaded value could not be encoded or stored.
     NotStored,
-    /// A load outlasted its lease, or a caller's wait for it.
+    /// A load outlasted another caller's wait for it.
     SlowLoad,
     /// The bucket is no longer the cache that the handle has set up.
     SettingsLost,

@@ -8,8 +8,7 @@ use super::shared_loads::{Caller, Joined, Recency, RunningLoad, SharedResult};
 use super::{BoxError, BucketHandle, Codec, restore, suspension, uncached};
 use crate::kv::cache::CacheProblemKind::{NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
 use crate::kv::cache::{
-    CacheOutcome, CacheRead, DEFAULT_MAX_WAIT, Found, Lookup, MAX_LOAD_TIME, Miss, is_outage, not_a_cache_error,
-    still_loading_error,
+    CacheOutcome, CacheRead, DEFAULT_MAX_WAIT, Found, Lookup, Miss, is_outage, not_a_cache_error, still_loading_error,
 };
 use crate::kv::near_cache::NotFound;
 use crate::kv::{BucketDefaults, Condition, Error, ErrorCode, Lifetime, Value, WriteOptions, WriteRequest};
@@ -171,7 +170,6 @@ impl<'a, C: Codec> Call<'a, C> {
         if let Some(shared) = self.caller.finished().and_then(Self::adopt) {
             return shared.or_else(or_stale);
         }
-        let began = self.env.clock.now();
         let decode = |value: Option<Value>| value.map(|value| C::decode(value.bytes)).transpose();
         let value = match miss.keep_lease_during(Self::run(self.caller.begin_load(), loader)).await {
             Ok((item, encoded)) => match encoded.and_then(|value| decode(value.clone()).map(|_| value)) {
@@ -183,10 +181,6 @@ impl<'a, C: Codec> Call<'a, C> {
             },
             Err(error) => return or_stale(error),
         };
-        if miss.has_lease() && self.env.clock.now().since(began) > MAX_LOAD_TIME {
-            let detail = format!("the load outlasted its lease of {MAX_LOAD_TIME:?}, so its value may not be cached");
-            self.handle.report(SlowLoad, Some(self.key), Error::refused(ErrorCode::WriteTimeout, detail));
-        }
         let newer = self.fill(id, miss, value.clone()).await.unwrap_or_else(|error| {
             self.handle.report(NotStored, Some(self.key), error);
             None

@@ -26,8 +26,6 @@ T = TypeVar("T")
 # A lease lapses after three seconds. That leaves time for a second node if the first is frozen.
 _RENEW_INTERVAL = 1
 _RENEW_TIMEOUT = 2
-# A lease lapses after this time even if it is renewed.
-_MAX_LOAD_TIME = 30
 # The limit on the wait for another caller's load, and the default for a lease. It outlasts a lease whose loader hangs.
 _MAX_WAIT = 60
 
@@ -294,7 +292,6 @@ class Load(Generic[T]):
                 yield Spawn(self._update_lease("release", lease))
                 return shared.value
             yield Spawn(self._keep_renewing(lease, done))
-            began = time.monotonic()
             loaded = yield from self._load()
         except Exception:
             yield from self._update_lease("release", lease)
@@ -309,9 +306,6 @@ class Load(Generic[T]):
             yield Spawn(self._update_lease("release", lease))
             raise
         else:
-            if time.monotonic() - began > _MAX_LOAD_TIME:
-                detail = f"the load outlasted its lease of {_MAX_LOAD_TIME} s, so its value may not be cached"
-                self._report("slow_load", _slow_load_error(detail))
             if error := loaded.codec_error or (yield from self._fill(lease, loaded.data)):
                 self._report("not_stored", error)
                 yield Spawn(self._update_lease("release", lease))
