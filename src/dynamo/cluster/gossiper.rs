@@ -116,6 +116,16 @@ const COPIED_PAGES: &str = "copied_pages";
 const STRANDED: &str = "stranded";
 pub(crate) const MAX_STRANDED_BUCKETS: usize = 32;
 
+/// A [`MemoryReport`], as its two fields with a space between them.
+const MEMORY: &str = "memory";
+
+/// The state of a member whose store is in memory and has a limit.
+pub(crate) struct MemoryReport {
+    pub(crate) is_under_pressure: bool,
+    /// The time of the newest write whose request ID a member may have removed.
+    pub(crate) forgotten_until: Wall,
+}
+
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]
 pub struct Gossiper {
@@ -251,6 +261,12 @@ impl Gossiper {
         self.attribute(node, STRANDED).unwrap_or_default().split('/').flat_map(Bucket::new).collect()
     }
 
+    pub(crate) fn memory_of(&self, node: NodeId) -> Option<MemoryReport> {
+        let text = self.attribute(node, MEMORY)?;
+        let (pressure, time) = text.split_once(' ')?;
+        Some(MemoryReport { is_under_pressure: pressure.parse().ok()?, forgotten_until: Wall(time.parse().ok()?) })
+    }
+
     fn attribute(&self, node: NodeId, name: &str) -> Option<String> {
         let value = self.inner.view.lock().as_ref()?.get(node)?.get(&Name::new(name).ok()?).cloned()?;
         String::from_utf8(value.to_vec()).ok()
@@ -273,6 +289,9 @@ impl Gossiper {
             let names: Vec<&str> = stranded.iter().take(MAX_STRANDED_BUCKETS).map(Bucket::as_str).collect();
             values.extend(attribute(STRANDED, Some(names.join("/"))));
         }
+        let space = self.inner.replica.health().disk_space();
+        let memory = || format!("{} {}", space.is_under_pressure(), space.pressure().forgotten_until().0);
+        values.extend(attribute(MEMORY, space.is_memory().then(memory)));
         values.extend(attribute(ADMIN_ADDRESS, self.inner.admin_address.get().cloned()));
         let generation = self.inner.replica.identity().generation();
         let _started = self.with_view(|view| {

@@ -5,6 +5,8 @@
 //! idempotency window, because request IDs are removed with the object). It then takes all replicas through mark,
 //! drain, seal and drop. Keys that differ between replicas wait for anti-entropy.
 //!
+//! Under memory pressure the grace period is a few seconds (see `reclaim`).
+//!
 //! A round starts only if the partition is not moving, all its replicas and fallbacks are up, and the former ones have
 //! confirmed that they store none of it (`former_holders`). A node that blocks GC is reported.
 //!
@@ -38,7 +40,7 @@ use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED};
+use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED, short_grace};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
@@ -56,8 +58,8 @@ use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId, Wall};
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
 const MAX_PASS_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between passes while a round is unfinished.
-const UNFINISHED_PASS_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between passes while a round is unfinished, or if the store is in memory.
+const URGENT_PASS_INTERVAL: Duration = Duration::from_secs(2);
 /// Record bytes per round; the last scan chunk may exceed it. Needed because rounds include expired values, and each
 /// replica processes a round in one storage job.
 const MAX_ROUND_BYTES: u64 = 4 << 20;
@@ -165,7 +167,12 @@ impl Reaper {
     /// Returns the effective GC grace period.
     #[must_use]
     pub fn grace_period(&self) -> Duration {
-        self.inner.grace_period
+        let Inner { replica, grace_period, .. } = &*self.inner;
+        if self.collects_early() { short_grace(replica.max_clock_drift()).min(*grace_period) } else { *grace_period }
+    }
+
+    fn collects_early(&self) -> bool {
+        self.inner.replica.health().disk_space().pressure().collects_early()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, PassState> {
@@ -176,8 +183,9 @@ impl Reaper {
         let Inner { env, replica, worker, .. } = &*self.inner;
         let mut signal = worker.run_signal();
         loop {
-            let unfinished = !replica.unfinished_rounds().is_empty();
-            let pause = if unfinished { UNFINISHED_PASS_INTERVAL } else { self.pass_interval() };
+            // Memory can become short at any time. Otherwise a pass skips the partitions that are not due.
+            let is_urgent = !replica.unfinished_rounds().is_empty() || replica.health().disk_space().is_memory();
+            let pause = if is_urgent { URGENT_PASS_INTERVAL } else { self.pass_interval() };
             // Jitter keeps nodes from running at the same time.
             let jitter = env.entropy.below(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).max(1));
             let triggered = worker.wait_for_next_run(&mut signal, pause / 2 + Duration::from_millis(jitter)).await;
@@ -218,7 +226,7 @@ impl Reaper {
             }
             memory.backlog.retain(|at, _| mine.contains(at));
             let due = |at: &PartitionId| triggered || memory.due.get(at).is_none_or(|due| *due <= now);
-            mine.into_iter().filter(|at| self.has_work(*at) && due(at)).collect()
+            mine.into_iter().filter(|at| self.collects_early() || self.has_work(*at) && due(at)).collect()
         };
         if due.is_empty() {
             return self.update_gauges();
@@ -233,7 +241,7 @@ impl Reaper {
             .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
             .fold(0, async |sum, some| sum + some)
             .await;
-        if collected > 0 {
+        if collected > 0 && !self.collects_early() {
             info!(collected, "garbage-collected tombstones on all replicas");
         }
         self.update_gauges();
@@ -330,13 +338,13 @@ impl Reaper {
         collected: &mut u64,
         scan_time: &mut Duration,
     ) -> Result<(), GcError> {
-        let Inner { env, replica, grace_period: linger, .. } = &*self.inner;
+        let Inner { env, replica, .. } = &*self.inner;
         // A wrong clock could make any tombstone look old enough.
         if !replica.identity().is_clock_confirmed() {
             let why = "its clock has not been confirmed against the other members".to_owned();
             return Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }));
         }
-        let linger = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
+        let linger = u64::try_from(self.grace_period().as_millis()).unwrap_or(u64::MAX);
         let before = Wall(env.clock.wall().0.saturating_sub(linger));
         // Scan only the buckets that this node coordinates.
         let (me, up, scan_layout) = (snapshot.me, self.inner.peers.up(), layout.clone());

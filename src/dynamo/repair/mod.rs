@@ -13,7 +13,7 @@
 //! - Compaction frees the disk space of deleted data.
 //!
 //! Each is a named [`Worker`] that an operator can list, pause and trigger, and `pacer` makes them yield to clients.
-//! [`Snapshots`] are taken on request, and `backups` serves their files.
+//! [`Snapshots`] are taken on request, and `backups` serves their files. `reclaim` frees a filling in-memory store.
 
 mod anti_entropy;
 mod backups;
@@ -30,6 +30,7 @@ mod marks;
 mod pacer;
 mod purge;
 mod rate;
+mod reclaim;
 mod recovery;
 mod scrub;
 mod slow_disk;
@@ -47,6 +48,7 @@ pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, execute_gc_step};
 pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait_for as wait_for_hints};
 pub(crate) use indexes::spawn as spawn_indexing;
 pub(crate) use purge::spawn as spawn_purging;
+pub(crate) use reclaim::spawn as spawn_reclaiming;
 pub(crate) use recovery::spawn as spawn_recovery;
 pub use recovery::{DataLossPermit, RecoveryState};
 pub use scrub::{Report, Scrub, ScrubOptions};

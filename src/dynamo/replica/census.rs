@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 pub(super) use self::check::audit_rows;
 use self::due::Due;
-pub(super) use self::due::{DueKey, DueKeys, Task};
+pub(super) use self::due::{DueKey, DueKeys, Task, first_expiry_row, is_expiry_row};
 use self::expired::{Expired, Expiring};
 use self::rows::Table;
 pub(super) use self::rows::{LAST_RUN, ROWS, generation_prefix};

@@ -147,6 +147,7 @@ impl Shard {
     ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
+        let first_attempt = first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
         if let Some((id, fingerprint)) = write.request {
             // Allow for the clock drift of the node that handled the original request.
             let window = rules.idempotency_window + self.drift;

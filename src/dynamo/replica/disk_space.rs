@@ -17,11 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tracing::{info, warn};
 
 use super::MergeCause;
+use super::pressure::Pressure;
 use super::shard::Shard;
 use crate::platform::storage::{Space, Storage};
 use crate::protocol::causality::Object;
-use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Setting, Stamp};
 
 /// The amount of disk space to keep free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,10 +76,14 @@ pub struct DiskSpaceTracker {
     admits_all_repairs: AtomicBool,
     /// Record bytes that all shards have accepted for an in-memory store, but not yet committed.
     uncommitted: AtomicU64,
+    pressure: Pressure,
 }
 
 /// The reserve of an in-memory store. The configured one is meant for a disk, and can exceed the whole store.
 const MEMORY_RESERVE: Reserve = Reserve::Percent(10);
+
+/// Bytes of an in-memory store for each reference hint that it keeps.
+const MEMORY_PER_HINT: u64 = 3 << 10;
 
 /// Initial disk bytes per record byte: one in the write-ahead log and one in an SST file.
 const WRITE_AMPLIFICATION: u64 = 2;
@@ -95,6 +100,7 @@ impl DiskSpaceTracker {
             left_for_repairs: AtomicU64::new(u64::MAX),
             admits_all_repairs: AtomicBool::new(false),
             uncommitted: AtomicU64::new(0),
+            pressure: Pressure::default(),
         }
     }
 
@@ -121,6 +127,21 @@ impl DiskSpaceTracker {
     /// Returns whether the space is an in-memory store's limit.
     pub(crate) const fn is_memory(&self) -> bool {
         self.is_memory
+    }
+
+    /// Returns whether the store is in memory, and more than half full.
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        self.is_memory && self.last.lock().is_some_and(|space| space.free < space.total / 2)
+    }
+
+    pub(crate) const fn pressure(&self) -> &Pressure {
+        &self.pressure
+    }
+
+    /// Returns whether a reference hint fits beside `hints` others. In memory they get about a tenth of the store.
+    pub(super) fn admits_reference_hint(&self, hints: u64) -> bool {
+        let has_enough = self.is_memory && self.last.lock().is_some_and(|space| hints >= space.total / MEMORY_PER_HINT);
+        !has_enough && !self.is_below_reserve()
     }
 
     /// Records a free-space measurement. `None` disables the reserve.
@@ -211,6 +232,14 @@ impl DiskSpaceTracker {
 }
 
 impl Shard {
+    /// Records that this store is about to remove writes with timestamps up to `newest`, and their request IDs.
+    pub(super) fn forget_requests(&self, newest: Stamp) {
+        let tracker = self.health.disk_space();
+        if tracker.is_memory {
+            tracker.pressure.forget_until(newest.wall());
+        }
+    }
+
     /// Charges a record of the current batch to the free space.
     pub(super) fn charge_space(&self, bytes: usize) {
         let tracker = self.health.disk_space();

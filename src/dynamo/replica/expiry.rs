@@ -7,13 +7,15 @@
 //! Removal works in whole hours. Merkle leaves are grouped by expiry hour and anti-entropy ignores past hours, so
 //! replicas that remove at different times do not appear to differ. An hour's leaves show whether there is work, and
 //! are deleted after its last object. The due index names the objects (see `census`), and each one's record decides.
+//!
+//! A store under memory pressure waits for neither the hour nor the window; see [`expire_early`].
 
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::census::{Contribution, DueKey, Task};
+use super::census::{Contribution, DueKey, Task, first_expiry_row};
 use super::class::Classes;
 use super::delete::Deletion;
 use super::derived::Changes;
@@ -21,10 +23,10 @@ use super::expiry_holds::ExpiryHolds;
 use super::leaves::{decode_sum, no_rest};
 use super::place::leaf_key;
 use super::shard::Shard;
-use super::{Replica, ReplicaError};
+use super::{Replica, ReplicaError, short_grace};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
-use crate::protocol::causality::decode_object;
+use crate::protocol::causality::{Horizon, decode_object};
 use crate::protocol::merkle::{first_retained_hour, hour_of};
 use crate::protocol::types::{PartitionId, Stamp};
 
@@ -74,8 +76,9 @@ impl Replica {
             is_due
         };
         let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
+        let is_in_hour = |horizon, hour| u64::from(hour_of(horizon)) == hour;
         let (removed, yielded_at) =
-            self.run(partition, move |shard| shard.expire(partition, due.items.selected)).await??;
+            self.run(partition, move |shard| shard.expire(partition, due.items.selected, &is_in_hour)).await??;
         let next = yielded_at.or(due.next);
         if next.is_none() {
             self.clear_leaves(partition, kept).await?;
@@ -109,6 +112,30 @@ impl Replica {
     }
 }
 
+/// Removes one chunk of the objects that expired over [`short_grace`] ago. Returns the cursor to pass as `after` next, which
+/// is empty at first. The objects of `lww` buckets are left to a GC round.
+pub(crate) async fn expire_early(
+    replica: &Replica,
+    partition: PartitionId,
+    after: Bytes,
+) -> Result<Option<Bytes>, ReplicaError> {
+    let time = replica.inner.identity.clock().time();
+    if !replica.inner.identity.is_clock_confirmed() {
+        return Ok(None);
+    }
+    let grace = short_grace(replica.max_clock_drift());
+    let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
+    let holds = Arc::clone(&replica.inner.expiry_holds);
+    let is_due = move |key: &DueKey| is_past(Horizon(key.due.time)) && !holds.applies_to(&key.bucket);
+    let due = replica.due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
+    if due.items.selected.is_empty() {
+        return Ok(due.next);
+    }
+    let expire = move |shard: &Shard| shard.expire(partition, due.items.selected, &|horizon, _| is_past(horizon));
+    let (_, yielded_at) = replica.run(partition, expire).await??;
+    Ok(yielded_at.or(due.next))
+}
+
 /// Iterates over the Merkle leaves of the expiry hours before `kept`.
 fn leaves_before(
     storage: &dyn Storage,
@@ -123,9 +150,14 @@ fn leaves_before(
 }
 
 impl Shard {
-    /// Removes the objects that still expire in the hour of their row. Returns their number, and the last row handled if
-    /// the job has yielded early.
-    fn expire(&self, partition: PartitionId, due: Vec<DueKey>) -> Result<(u64, Option<Bytes>), ReplicaError> {
+    /// Removes the objects for whose horizon and row time `is_due` holds. Returns their number, and the last row handled
+    /// if the job has yielded early.
+    fn expire(
+        &self,
+        partition: PartitionId,
+        due: Vec<DueKey>,
+        is_due: &dyn Fn(Horizon, u64) -> bool,
+    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let gc_state = self.gc_states.of(partition).unwrap_or_default();
         let mut expired = Vec::new();
         let mut floor = Stamp::default();
@@ -139,7 +171,7 @@ impl Shard {
             let Ok(Some(record)) = self.storage.get(Keyspace::Objects, &stored) else { continue };
             bytes += record.len();
             if let Ok(object) = decode_object(record.clone())
-                && u64::from(hour_of(object.horizon())) == due.time
+                && is_due(object.horizon(), due.time)
                 && let Some(greatest) = object.context().greatest_stamp()
             {
                 floor = floor.max(greatest);
@@ -166,6 +198,7 @@ impl Shard {
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             changes.batch.put(Keyspace::Meta, key, value);
         }
+        self.forget_requests(floor);
         let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes)?;
         if dropped > 0 {
             self.metrics.replica.expired.inc_by(dropped);

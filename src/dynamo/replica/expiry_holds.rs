@@ -41,6 +41,11 @@ impl ExpiryHolds {
         }
     }
 
+    /// Returns whether the expired objects of this bucket wait for a comparison.
+    pub(super) fn applies_to(&self, bucket: &Bucket) -> bool {
+        self.0.lock().layout.as_ref().is_none_or(|layout| layout.settings(bucket).kind() == BucketKind::LastWriteWins)
+    }
+
     pub(super) fn hold(&self, partition: PartitionId, hour: u32) {
         self.0.lock().held.insert(partition, hour);
     }

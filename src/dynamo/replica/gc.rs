@@ -676,6 +676,7 @@ impl Shard {
             return Ok(Ok(0));
         }
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
+        self.forget_requests(floor);
         let touched = loaded.values().filter(|entry| entry.is_dirty()).count() as u64;
         let mut batch = self.batch_of(loaded, Batch::new());
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {

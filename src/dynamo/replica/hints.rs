@@ -219,7 +219,7 @@ impl Shard {
         let new = known.is_none();
         if new {
             let full = self.hints.total().1 + grows + bytes > self.hints.max_bytes();
-            let short = self.health.disk_space().is_below_reserve();
+            let short = !self.health.disk_space().admits_reference_hint(self.hints.total().0);
             if full || short {
                 let reason = if full { HintDropReason::Full } else { HintDropReason::NoRoom };
                 self.metrics.hints.dropped(reason).inc();

@@ -108,13 +108,17 @@ impl Shard {
     /// value, which the other owners go on to drop.
     ///
     /// A recent proposal passes, so that a stuck GC round does not block the key. It cannot be such a renewal, because the
-    /// value expired at least a GC grace period ago, and that is no shorter than the idempotency window.
+    /// value expired at least a GC grace period ago.
     fn check_not_late(&self, request: &MergeRequest, dot: Dot) -> Result<(), StaleEpochError> {
         let epoch = self.epoch(request.place.partition);
         if request.epoch >= epoch || self.env.buggify.injects(Bug::AcceptLateRenewal) {
             return Ok(());
         }
-        let is_old = dot.stamp.wall() + request.rules.idempotency_window / 2 < self.env.clock.wall();
+        let mut shortest_grace = request.rules.idempotency_window;
+        if self.health.disk_space().is_memory() {
+            shortest_grace = shortest_grace.min(super::short_grace(self.drift));
+        }
+        let is_old = dot.stamp.wall() + shortest_grace / 2 < self.env.clock.wall();
         let gc_state = self.gc_states.of(request.place.partition);
         let is_marked = gc_state.is_some_and(|gc_state| gc_state.is_pending_candidate(&request.place.stored));
         if is_old && is_marked { Err(StaleEpochError { read: request.epoch, sealed: epoch }) } else { Ok(()) }

@@ -221,6 +221,9 @@ impl<'a> Batch<'a> {
                     .send(Progress::Done(Err(self.proposer.coordinator().client_error(&ReplicaError::TooLate))));
             }
         }
+        for first in self.operations.iter_mut().filter_map(|queued| queued.plan.operation.first_attempt.as_mut()) {
+            *first = inner.replica.health().disk_space().pressure().backdate(*first);
+        }
         let moment = Moment {
             now: time.estimate(),
             is_time_known: time.known().is_some(),

@@ -37,6 +37,7 @@ impl Workers {
             error!(failed = %error, "cannot start deleting the data of purged buckets: disk read failed");
         }
         repair::spawn_expiry(&context, worker_registry);
+        repair::spawn_reclaiming(&context, &node.gossiper);
         let options = ReaperOptions {
             linger: config.node.collect_linger,
             idempotency_window: window,

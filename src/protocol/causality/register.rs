@@ -17,6 +17,9 @@ pub(crate) const LOCK_META: &str = "\0lock";
 /// Metadata entry of a proposal that holds the root of a collection's pages.
 pub(crate) const ROOT_META: &str = "\0root";
 
+/// Size up to which a value can get a new expiry on a full store.
+const MAX_LEASE_BYTES: usize = 1024;
+
 /// The order of promises and proposals: by ballot, and within one ballot by the sibling's own timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Rank {
@@ -107,10 +110,14 @@ impl Object {
     }
 
     /// Returns whether `payload` is stored even if the disk's remaining space is reserved. A read may need a proposal of the
-    /// version that this object already has, and a committed transaction must be able to release its locks.
+    /// version that this object already has, a committed transaction must be able to release its locks, and a client to
+    /// renew a lease.
     pub(crate) fn admits_on_full_disk(&self, payload: &Payload) -> bool {
-        let stored = || self.proposal()?.payloads.first()?.proposed_version();
-        payload.proposed_version().is_some_and(|version| stored() == Some(version) || self.is_locked())
+        let Some(version) = payload.proposed_version() else { return false };
+        let Some(stored) = self.proposal().and_then(|proposal| proposal.payloads.first()) else { return false };
+        let is_small = payload.value.as_ref().is_some_and(|value| value.len() <= MAX_LEASE_BYTES);
+        let is_renewal = is_small && payload.expires_at.is_some() && payload.value == stored.value;
+        stored.proposed_version() == Some(version) || self.is_locked() || is_renewal
     }
 
     /// Removes the promises and proposals that can no longer affect a vote.

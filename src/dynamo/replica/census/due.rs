@@ -97,17 +97,32 @@ impl DueKey {
     fn decode(row: Bytes) -> Option<Self> {
         let rest = row.get(Table::PREFIX_LEN..)?;
         let (prefix, rest) = rest.split_at(generation_prefix(rest).len());
-        let (task, rest) = rest.split_first()?;
+        let (task, rest) = if is_expiry_row(&row) {
+            (Task::Collect, rest)
+        } else {
+            rest.split_first().map(|(task, rest)| (Task::decode(*task), rest))?
+        };
         let (time, key) = rest.split_first_chunk()?;
         let stored = Bytes::from([prefix, key].concat());
-        let due = Due { task: Task::decode(*task), time: u64::from_be_bytes(*time) };
+        let due = Due { task, time: u64::from_be_bytes(*time) };
         Some(Self { bucket: bucket_of(&stored)?, row, stored, due })
     }
 
     /// Returns the end of the rows of this generation and task.
     fn end_of_task(&self) -> Bytes {
-        end_of(&self.row[..=Table::PREFIX_LEN + generation_prefix(&self.stored).len()])
+        let task_len = usize::from(!is_expiry_row(&self.row));
+        end_of(&self.row[..Table::PREFIX_LEN + generation_prefix(&self.stored).len() + task_len])
     }
+}
+
+/// Returns the cursor from which [`Replica::due_keys`] reads every value that has an expiry. Each is due for
+/// [`Task::Collect`] at that time.
+pub(in crate::dynamo::replica) fn first_expiry_row(partition: PartitionId) -> Bytes {
+    Table::Expiring.span(&Span::of(partition)).after
+}
+
+pub(in crate::dynamo::replica) fn is_expiry_row(row: &[u8]) -> bool {
+    row.get(Table::PREFIX_LEN - 1) == Some(&(Table::Expiring as u8))
 }
 
 #[derive(Default)]
@@ -152,7 +167,8 @@ impl Replica {
         max: usize,
         select: impl Fn(&DueKey) -> bool + Send + 'static,
     ) -> Result<Chunk<DueKeys>, ReplicaError> {
-        let span = Table::Due.span(&Span::of(partition)).after(after);
+        let table = if is_expiry_row(after) { Table::Expiring } else { Table::Due };
+        let span = table.span(&Span::of(partition)).after(after);
         let read = move |storage: &dyn Storage, span: &Span| read(storage, span, max, &select);
         self.scan_step(span, read, move |shard, chunk| shard.recount_if_corrupt(partition, chunk)).await
     }

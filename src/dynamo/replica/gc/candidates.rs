@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::census::{DueKey, DueKeys, Task};
+use super::super::census::{DueKey, DueKeys, Task, first_expiry_row, is_expiry_row};
 use super::super::leaves::no_rest;
 use super::super::shard::Shard;
 use super::super::{BucketFn, Replica, ReplicaError};
@@ -61,10 +61,11 @@ impl Replica {
         includes_bucket: BucketFn<bool>,
     ) -> Result<GcCandidates, ReplicaError> {
         let includes = Arc::clone(&includes_bucket);
+        let holds = Arc::clone(&self.inner.expiry_holds);
         let is_due = move |key: &DueKey| {
             let is_wanted = match key.due.task {
                 Task::Expire => false,
-                Task::Collect => true,
+                Task::Collect => !is_expiry_row(&key.row) || holds.applies_to(&key.bucket),
                 Task::Prune(unused) => few.is_some_and(|few| unused == u8::MAX || usize::from(unused) > few),
             };
             is_wanted && key.due.time <= before.0 && includes(&key.bucket)
@@ -76,6 +77,9 @@ impl Replica {
             false => self.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?,
         };
         found.next = found.next.or(due.next);
+        if is_expiry_row(&after) {
+            return Ok(found);
+        }
         for key in skipped {
             match key.due.task {
                 Task::Expire => {}
@@ -86,6 +90,9 @@ impl Replica {
         if found.young > 0 && found.next.is_none() {
             let count = self.count_tombstones(partition, before, &*includes_bucket);
             found.young = found.young.max(count.total - count.ripe);
+        }
+        if self.health().disk_space().pressure().collects_early() {
+            found.next.get_or_insert_with(|| first_expiry_row(partition));
         }
         Ok(found)
     }

@@ -1,0 +1,70 @@
+//! Frees everything but live values in an in-memory store that is under pressure (I-RECLAIM).
+//!
+//! Change logs and expired keys go without any peer, so that works while members are down. Tombstones need GC rounds,
+//! which this task speeds up. A round's coordinator may have room itself, so the members gossip their pressure.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::debug;
+
+use crate::dynamo::cluster::{Gossiper, NodeContext};
+use crate::dynamo::replica::{ReplicaError, expire_early};
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Wall;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The index of expiry times has whole seconds.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The change logs keep the store's limit divided by this. A short record takes five times its size in memory.
+const LOG_DIVISOR: u64 = 64;
+
+/// Starts the tasks, if the store is in memory and has a limit.
+pub(crate) fn spawn(node: &NodeContext, gossiper: &Gossiper) {
+    if node.replica.health().disk_space().is_memory() {
+        node.env.tasks.spawn(run_log_trimming(node.clone()));
+        node.env.tasks.spawn(run_expiry(node.clone(), gossiper.clone()));
+    }
+}
+
+async fn run_log_trimming(node: NodeContext) {
+    let tracker = node.replica.health().disk_space();
+    loop {
+        node.env.clock.sleep(POLL_INTERVAL).await;
+        let Some((space, _)) = tracker.space().filter(|_| tracker.is_under_pressure()) else { continue };
+        let feeds = node.layout_manager.newest().map_or(0, |layout| layout.feeds().count() as u64);
+        let Some(max_bytes) = (space.total / LOG_DIVISOR).checked_div(feeds) else { continue };
+        if let Err(error) = node.replica.trim_change_logs(Wall(0), max_bytes).await {
+            debug!(%error, "cannot shorten the change logs; will retry");
+        }
+    }
+}
+
+async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
+    let tracker = node.replica.health().disk_space();
+    loop {
+        node.env.clock.sleep(EXPIRY_INTERVAL).await;
+        let Some(layout) = node.layout_manager.newest() else { continue };
+        let reports: Vec<_> = layout.members().iter().map(|member| gossiper.memory_of(member.node)).collect();
+        let mut is_pressed = tracker.is_under_pressure();
+        for report in reports.iter().flatten() {
+            is_pressed |= report.is_under_pressure;
+            tracker.pressure().forget_until(report.forgotten_until);
+        }
+        // A member with a disk, or of an older release, relies on the whole grace period in a GC round.
+        tracker.pressure().set_collects_early(is_pressed && reports.iter().all(Option::is_some));
+        if is_pressed && let Err(error) = expire_all(&node, &layout).await {
+            debug!(%error, "cannot remove expired keys early; will retry");
+        }
+    }
+}
+
+async fn expire_all(node: &NodeContext, layout: &Layout) -> Result<(), ReplicaError> {
+    for partition in layout.grid().partitions() {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
+            next = expire_early(&node.replica, partition, after).await?;
+        }
+    }
+    Ok(())
+}
