@@ -82,6 +82,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.tls.cert_file", Reload, |s, v| set(&mut s.options_mut().tls.cert_file, v.path().map(Some))),
     ("node.tls.key_file", Reload, |s, v| set(&mut s.options_mut().tls.key_file, v.path().map(Some))),
     ("node.tls.ca_file", Reload, |s, v| set(&mut s.options_mut().tls.ca_file, v.path().map(Some))),
+    ("node.tls.peer_name", Reload, |s, v| set(&mut s.options_mut().tls.peer_name, v.text().map(Some))),
     ("node.tls.mode", Reload, |s, v| {
         let words = [("allowed", TlsMode::Allowed), ("preferred", TlsMode::Preferred), ("required", TlsMode::Required)];
         set(&mut s.options_mut().tls.mode, v.one_of(&words))

@@ -28,6 +28,8 @@ pub struct TlsOptions {
     pub key_file: Option<PathBuf>,
     /// The CAs that sign the cluster's node certificates.
     pub ca_file: Option<PathBuf>,
+    /// The name that every node's certificate must have, instead of the host of that node's peer address.
+    pub peer_name: Option<String>,
     /// The extent to which TLS is used once the files are set.
     pub mode: TlsMode,
 }

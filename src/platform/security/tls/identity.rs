@@ -24,6 +24,7 @@ use crate::platform::security::options::{InvalidSetting, TlsOptions};
 const CERT_FILE: &str = "node.tls.cert_file";
 const KEY_FILE: &str = "node.tls.key_file";
 const CA_FILE: &str = "node.tls.ca_file";
+const PEER_NAME: &str = "node.tls.peer_name";
 
 /// A node's verified certificate, ready for handshakes.
 #[derive(Clone)]
@@ -32,13 +33,14 @@ pub(crate) struct Identity {
     pub(crate) client_acceptor: TlsAcceptor,
     pub(crate) peer_acceptor: TlsAcceptor,
     pub(crate) peer_connector: TlsConnector,
+    peer_name: Option<ServerName<'static>>,
     chain: Vec<CertificateDer<'static>>,
     authorities: Vec<CertificateDer<'static>>,
 }
 
 impl PartialEq for Identity {
     fn eq(&self, other: &Self) -> bool {
-        self.chain == other.chain && self.authorities == other.authorities
+        self.chain == other.chain && self.authorities == other.authorities && self.peer_name == other.peer_name
     }
 }
 
@@ -62,8 +64,23 @@ impl Identity {
             }
             other => InvalidSetting::new(KEY_FILE, other),
         })?;
-        Self::new(key, authorities, Arc::new(roots), peer_address)
-            .map_err(|error| InvalidSetting::new(CERT_FILE, error))
+        let parse_name = |name: &String| {
+            ServerName::try_from(name.clone())
+                .map_err(|_| InvalidSetting::new(PEER_NAME, format!("must be a DNS name without a port, got {name:?}")))
+        };
+        let peer_name = options.peer_name.as_ref().map(parse_name).transpose()?;
+        Self::new(key, authorities, Arc::new(roots), peer_address, peer_name).map_err(|error| match error {
+            TlsError::WrongName(_) => {
+                let problem = format!("{error}; if all nodes share a certificate, set {PEER_NAME} to a name in it");
+                InvalidSetting::new(CERT_FILE, problem)
+            }
+            _ => InvalidSetting::new(CERT_FILE, error),
+        })
+    }
+
+    /// Returns the name that the certificate of the peer at `address` must have.
+    pub(crate) fn name_of_peer(&self, address: &str) -> Result<ServerName<'static>, TlsError> {
+        self.peer_name.clone().map_or_else(|| server_name(address), Ok)
     }
 
     fn new(
@@ -71,6 +88,7 @@ impl Identity {
         authorities: Vec<CertificateDer<'static>>,
         roots: Arc<RootCertStore>,
         peer_address: Option<&str>,
+        peer_name: Option<ServerName<'static>>,
     ) -> Result<Self, TlsError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let verifier = verifier.build().map_err(|_| TlsError::UnknownCa)?;
@@ -78,7 +96,7 @@ impl Identity {
         let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, provider().signature_verification_algorithms);
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms.all)?;
         if let Some(address) = peer_address {
-            verify_server_name(&parsed, &server_name(address)?)?;
+            verify_server_name(&parsed, &peer_name.clone().map_or_else(|| server_name(address), Ok)?)?;
             verifier.verify_client_cert(leaf, intermediates, UnixTime::now())?;
         }
 
@@ -102,6 +120,7 @@ impl Identity {
             client_acceptor: Arc::new(https).into(),
             peer_acceptor: Arc::new(inbound).into(),
             peer_connector: Arc::new(outbound).into(),
+            peer_name,
             chain,
             authorities,
         })

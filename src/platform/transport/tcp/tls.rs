@@ -12,7 +12,6 @@ use super::net::Stream;
 use super::{Inner, TcpTransport};
 use crate::platform::security::policy::Policy;
 use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
-use crate::platform::security::tls::identity::server_name;
 use crate::platform::security::{Security, TlsMode};
 use crate::platform::transport::CallError;
 use crate::platform::transport::frame::{self, FrameKind, UNAUTHENTICATED_CAP};
@@ -43,7 +42,7 @@ pub(super) async fn connect(
     let Some(tls) = policy.tls.as_ref().filter(|_| policy.tls_mode != Some(TlsMode::Allowed)) else {
         return Ok(stream);
     };
-    let name = server_name(address).map_err(|cause| failure(inner, Some(address), &cause))?;
+    let name = tls.name_of_peer(address).map_err(|cause| failure(inner, Some(address), &cause))?;
     let handshake = Box::pin(tls.peer_connector.connect(name, BufReader::with_capacity(READ_BUFFER_BYTES, stream)));
     Ok(Box::new(handshake.await.map_err(|error| io_failure(inner, Some(address), &error))?))
 }
