@@ -93,10 +93,13 @@ pub mod listing {
     pub use crate::kv::{ElementPage, KeyPage, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan, ScanEntry};
 }
 
-/// Reading an embedded node's metrics, and testing an application against a region cut.
+/// Reading an embedded node's metrics and events, and testing an application against a region cut.
 pub mod diagnostics {
     #[doc(inline)]
-    pub use crate::node::diagnostics::{RegionCut, metrics_text};
+    pub use crate::node::{
+        NodeEvent,
+        diagnostics::{RegionCut, metrics_text},
+    };
 }
 
 // The source folders, lowest first, as in `docs/architecture.md`. Those that are public stay so for compatibility.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::lifecycle::rejoin::{Host, across_rejoins};
 use super::lifecycle::startup::{self, NodeParts};
 use super::lifecycle::{drain, leave, shutdown};
-use super::{Builder, Config, ConfigError, Node, NodeOptions, StartError};
+use super::{Builder, Config, ConfigError, Node, NodeEvent, NodeOptions, StartError, events};
 use crate::dynamo::cluster::{AutoLayout, FleetMemory, GossipSnapshot, JoinState, LayoutManager};
 use crate::dynamo::repair::{self, Hints, Repaired, Scope, Scrub, Transfers};
 use crate::dynamo::replica::Replica;
@@ -60,12 +60,26 @@ impl Node {
     /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready
     /// [`NodeView::readiness_gaps`]: crate::kv::admin::NodeView::readiness_gaps
     pub async fn wait_until_ready(&self) -> Result<(), Error> {
-        across_rejoins(self, |services| services.readiness.wait()).await
+        across_rejoins(self, |services| async move { services.readiness.wait().await }).await
+    }
+
+    /// Returns at once whether this node is [ready](Self::wait_until_ready). Use it to answer a readiness probe.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.services().readiness.check().is_ok()
+    }
+
+    /// Returns a stream of the changes of membership, and of a fleet's data losses. It begins with the current members and any
+    /// unaccepted loss, and ends when the node stops.
+    ///
+    /// A consumer that falls behind gets the net change: it may miss a member that came and went, but never a loss.
+    pub fn events(&self) -> impl futures_util::Stream<Item = NodeEvent> + Send + Unpin + use<> {
+        events::stream(self)
     }
 
     /// Stops accepting client requests. Requests in flight continue.
     pub fn drain(&self) {
-        drain::begin(&self.inner.state);
+        drain::begin(&self.services().state);
     }
 
     /// Hands this node's data to the other members, and removes the node from the cluster permanently. The node refuses
@@ -74,19 +88,19 @@ impl Node {
     /// There is no time limit. It fails, and the node serves again, if no other member stays, too few replicas are up, or
     /// a bucket would lose its only region. Dropping the future does not undo a change that has begun.
     pub async fn leave(&self) -> Result<(), Error> {
-        Box::pin(leave::leave(&self.inner)).await
+        Box::pin(leave::leave(&self.services())).await
     }
 
-    /// Reopens the store buckets of a fleet that may have lost writes, with the data that is left. This asserts that the
-    /// missing members have stopped. It does nothing if the stores are open, and fails outside a fleet.
+    /// Reopens the store buckets of a fleet that may have lost writes, with the data that is left. It does nothing if
+    /// there is no loss. It fails outside a fleet, and while members that the fleet cannot spare are missing but not removed yet.
     pub async fn accept_data_loss(&self) -> Result<(), Error> {
-        Box::pin(self.inner.layouts.accept_loss()).await.map(drop)
+        Box::pin(self.services().layouts.accept_loss()).await.map(drop)
     }
 
     /// Returns the options in effect.
     #[must_use]
     pub fn options(&self) -> Arc<NodeOptions> {
-        self.inner.state.options.load_full()
+        self.services().state.options.load_full()
     }
 
     /// Applies new limits, rate limits and secrets. Settings that need a restart are ignored
@@ -94,40 +108,40 @@ impl Node {
     ///
     /// Peer connections stay open, except that those that may have used a removed secret are reopened.
     pub fn reconfigure(&self, wanted: &Config) -> Result<(), ConfigError> {
-        self.inner.reloader.reconfigure(wanted)
+        self.services().reloader.reconfigure(wanted)
     }
 
     /// Rereads the file of [`Builder::origin_headers_file`], as SIGHUP does for a server. An invalid file changes
     /// nothing.
     pub fn reload_origin_headers(&self) -> Result<(), ConfigError> {
-        self.inner.reloader.reload_origin_headers()
+        self.services().reloader.reload_origin_headers()
     }
 
     /// Rereads the certificate, key, CA and token files, as SIGHUP does for a server. If one is invalid, only a valid
     /// token file takes effect.
     pub fn reload_credentials(&self) -> Result<(), ConfigError> {
-        self.inner.reloader.reload_credentials()
+        self.services().reloader.reload_credentials()
     }
 
     /// Returns the bound address of the client HTTP listener, if the node has one.
     #[cfg(feature = "http")]
     #[must_use]
     pub fn client_addr(&self) -> Option<std::net::SocketAddr> {
-        self.inner.listeners.get()?.client_addr
+        self.services().listeners.get()?.client_addr
     }
 
     /// Returns the bound address of the admin HTTP listener, if the node has one.
     #[cfg(feature = "http")]
     #[must_use]
     pub fn admin_addr(&self) -> Option<std::net::SocketAddr> {
-        self.inner.listeners.get()?.admin_addr
+        self.services().listeners.get()?.admin_addr
     }
 
     /// Returns the bound address of the Redis listener, if the node has one.
     #[cfg(feature = "redis")]
     #[must_use]
     pub fn redis_addr(&self) -> Option<std::net::SocketAddr> {
-        self.inner.listeners.get()?.redis_addr
+        self.services().listeners.get()?.redis_addr
     }
 
     /// Calls [`Node::shutdown_within`] with 30 seconds.
@@ -153,34 +167,34 @@ impl Node {
     /// Returns whether the node is starting, waiting to join, serving or refusing to join.
     #[must_use]
     pub fn join_state(&self) -> JoinState {
-        self.inner.state.join_state()
+        self.services().state.join_state()
     }
 
     /// Returns the partition transfer worker, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
     pub fn transfers(&self) -> Option<&Transfers> {
-        self.inner.state.transfers()
+        self.lend_services().state.transfers()
     }
 
     /// Returns the worker that proposes automatic layout changes, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
     pub fn auto_layout(&self) -> Option<&AutoLayout> {
-        self.inner.state.auto_layout()
+        self.lend_services().state.auto_layout()
     }
 
     /// Returns the token signing keys, or `None` before the node is in a cluster.
     #[must_use]
     #[doc(hidden)]
     pub fn token_keys(&self) -> Option<Arc<TokenKeys>> {
-        self.inner.state.token_keys()
+        self.services().state.token_keys()
     }
 
     /// Runs anti-entropy with the other owners now and repairs any differences. Does nothing before the node is
     /// serving.
     pub async fn repair(&self, scope: Scope) -> Repaired {
-        match self.inner.state.workers.get() {
+        match self.services().state.workers.get() {
             Some(workers) => workers.anti_entropy.repair(scope).await,
             None => Repaired::default(),
         }
@@ -188,7 +202,7 @@ impl Node {
 
     /// Waits until the node is serving or has permanently failed to join, and returns that state.
     pub async fn wait_until_serving(&self) -> JoinState {
-        across_rejoins(self, |services| async {
+        across_rejoins(self, |services| async move {
             let mut join_state = services.state.layout_manager.watch();
             loop {
                 let state = join_state.borrow_and_update().clone();
@@ -204,69 +218,63 @@ impl Node {
     #[must_use]
     #[doc(hidden)]
     pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.inner.state.metrics
-    }
-
-    /// Returns the configuration that the node started with.
-    #[must_use]
-    pub fn config(&self) -> &Config {
-        &self.inner.state.config
+        &self.lend_services().state.metrics
     }
 
     /// Returns the node's clock, random source and task spawner.
     #[must_use]
     #[doc(hidden)]
     pub fn env(&self) -> &Env {
-        &self.inner.host.env
+        &self.host().env
     }
 
     /// Returns the local replica.
     #[must_use]
     #[doc(hidden)]
     pub fn replica(&self) -> &Replica {
-        &self.inner.state.replica
+        &self.lend_services().state.replica
     }
 
     /// Returns the node metadata received by gossip.
     #[must_use]
     #[doc(hidden)]
     pub fn gossip_state(&self) -> Arc<GossipSnapshot> {
-        self.inner.state.gossiper.snapshot()
+        self.services().state.gossiper.snapshot()
     }
 
     /// Returns the layout manager. It has no layout until the node is in a cluster.
     #[must_use]
     #[doc(hidden)]
     pub fn layouts(&self) -> &LayoutManager {
-        &self.inner.state.layout_manager
+        &self.lend_services().state.layout_manager
     }
 
     /// Returns the hinted handoff worker, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
     pub fn hints(&self) -> Option<&Hints> {
-        self.inner.state.workers.get().map(|workers| &workers.hints)
+        self.lend_services().state.workers.get().map(|workers| &workers.hints)
     }
 
     /// Returns the report of the current or last scrub, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
     pub fn scrub_report(&self) -> Option<repair::Report> {
-        self.inner.state.workers.get().and_then(|workers| workers.scrub.as_ref()).map(Scrub::report)
+        self.services().state.workers.get().and_then(|workers| workers.scrub.as_ref()).map(Scrub::report)
     }
 
     #[cfg(feature = "sim")]
     pub(crate) fn peers(&self) -> &crate::dynamo::peers::Peers {
-        &self.inner.state.peers
+        &self.lend_services().state.peers
     }
 
     #[cfg(feature = "sim")]
     pub(crate) fn reloader(&self) -> &super::lifecycle::reconfigure::Reloader {
-        &self.inner.reloader
+        &self.lend_services().reloader
     }
 
     #[cfg(feature = "cli")]
     pub(crate) fn awaits_operator(&self) -> bool {
-        self.inner.readiness.awaits_operator()
+        self.services().readiness.awaits_operator()
     }
 }

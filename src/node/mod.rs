@@ -6,6 +6,8 @@
 mod admin;
 mod buckets;
 mod compat;
+mod current;
+mod events;
 mod handle;
 mod inspect;
 mod lifecycle;
@@ -28,6 +30,7 @@ pub use crate::server::redis::RedisOptions;
 pub(crate) use admin::diagnostics;
 pub use admin::faults::FaultHost;
 pub use compat::*;
+pub use events::NodeEvent;
 pub use lifecycle::builder::Builder;
 #[cfg(feature = "backup")]
 pub(crate) use lifecycle::builder::open_copied_storage;
@@ -49,14 +52,12 @@ pub(crate) use {
 /// A handle to a running database node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Node {
-    inner: lifecycle::rejoin::CurrentServices,
+    inner: current::CurrentServices,
 }
 
 /// The services of a node. Each has the shared state and the services that it calls, and none has the [`Node`].
 pub(crate) struct NodeServices {
     host: lifecycle::rejoin::Host,
-    /// The services that have replaced these, after the node has rejoined its fleet.
-    successor: std::sync::OnceLock<Arc<Self>>,
     state: Arc<state::NodeState>,
     catalog: buckets::catalog::Catalog,
     bucket_changes: Arc<buckets::changes::BucketChanges>,
@@ -72,6 +73,6 @@ pub(crate) struct NodeServices {
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("name", &self.inner.state.config.node.name).finish_non_exhaustive()
+        f.debug_struct("Node").field("name", &self.services().state.config.node.name).finish_non_exhaustive()
     }
 }

@@ -65,7 +65,7 @@ pub async fn count_pages(node: &Node, bucket: &Bucket) -> Result<usize, Error> {
             trace: None,
             now: node.env().clock.wall(),
         };
-        let page = node.inner.state.coordinator.list(&plan).await?;
+        let page = node.services().state.coordinator.list(&plan).await?;
         if !page.gaps.is_empty() {
             return Err(Error::refused(ErrorCode::QuorumUnavailable, "too few replicas responded"));
         }

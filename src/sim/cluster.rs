@@ -28,7 +28,7 @@ use crate::dynamo::replica::{self, Audit};
 use crate::kv::admin::NodeView as _;
 use crate::kv::cache::CacheKv;
 use crate::kv::{ContextToken, FloorToken, Kv, WatchKv, forward};
-use crate::node::{ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
+use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
 use crate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::platform::storage::memory::DiskImage;
 use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
@@ -162,6 +162,8 @@ struct Inner {
     /// The machine that scheduled faults must not restart.
     kept_down: Mutex<Option<usize>>,
     changes_without_a_member: AtomicU64,
+    /// The further settings of every node, if the cluster is a fleet.
+    fleet: Mutex<Option<fn(Builder) -> Builder>>,
 }
 
 impl std::fmt::Debug for Cluster {
@@ -204,6 +206,7 @@ impl Cluster {
                 tally,
                 forced,
                 kept_down: Mutex::default(),
+                fleet: Mutex::default(),
                 changes_without_a_member: AtomicU64::new(0),
                 rare_paths_disabled,
             }),
@@ -303,6 +306,12 @@ impl Cluster {
         self.inner.machines.lock()[machine].config_override = Some(Box::new(configure));
     }
 
+    /// Makes the future processes members of a fleet, which use no disk.
+    #[cfg(feature = "unstable")]
+    pub fn run_as_fleet(&self, configure: fn(Builder) -> Builder) {
+        *self.inner.fleet.lock() = Some(configure);
+    }
+
     /// Changes the reloadable options of a machine's running process, if it has one.
     pub fn set_options(&self, machine: usize, options: &NodeOptions) {
         self.node(machine).iter().for_each(|node| node.reloader().set_options(options));
@@ -362,7 +371,14 @@ impl Cluster {
         let transport =
             wrap_transport.as_ref().map_or_else(|| Arc::clone(&transport), |wrap| wrap(Arc::clone(&transport)));
         let span = error_span!("node", n = machine);
-        let started = Node::start_on(env.clone(), config, storage, transport).instrument(span).await;
+        let fleet = *self.inner.fleet.lock();
+        let started = match fleet {
+            Some(configure) => {
+                let builder = configure(Node::builder().config(config)).ephemeral(true);
+                Box::pin(builder.env(env.clone()).transport(transport).start()).instrument(span).await
+            }
+            None => Node::start_on(env.clone(), config, storage, transport).instrument(span).await,
+        };
         let node = match started {
             Ok(node) => node,
             Err(error) => {
@@ -483,7 +499,8 @@ impl Cluster {
     pub async fn stop(&self, machine: usize) -> Result<(), StorageError> {
         let Some(process) = self.inner.machines.lock()[machine].process.take() else { return Ok(()) };
         self.inner.tally.lock().stops += 1;
-        let stopped = process.node.shutdown_within(Duration::from_secs(5)).await;
+        let seconds = if self.inner.fleet.lock().is_some() { 30 } else { 5 };
+        let stopped = process.node.shutdown_within(Duration::from_secs(seconds)).await;
         let mut machines = self.inner.machines.lock();
         let slot = &mut machines[machine];
         self.record_process_exit(&process.node, &mut slot.incarnation);

@@ -4,6 +4,8 @@
 //! wrongly consider a process on the other side gone. Consensus, probes and data transfer are atomic. Every timeout may
 //! expire at any moment. The model calls no product code.
 //!
+//! In a *scoped* fleet, every removal loses other keys, and the mark closes this key only if its own owners are affected.
+//!
 //! - **No hidden loss.** The process that acknowledged a write never serves a store that lacks it, unless a loss was
 //!   accepted after the write, or the process later adopts, as a member, a layout that counts a new loss.
 //! - **No loss within a period.** No store lacks a write that was acknowledged in the same [`Period`].
@@ -39,6 +41,14 @@ enum Bug {
     IgnoresLossCount,
     /// A new process remembers the first period that it joins, even if the stores are closed.
     RemembersClosedPeriod,
+    /// A second loss replaces the scope of the first.
+    ScopeReplacesEarlier,
+    /// A forced layout keeps a key open that has lost half of its owners.
+    ForcedKeepsHalf,
+    /// A process that rejoins takes any scoped mark for the loss that it carries.
+    ScopeCoversCarriedLoss,
+    /// A process remembers only the periods in which no key was closed.
+    ForgetsScopedPeriod,
     /// Histories never merge.
     NoMeeting,
     /// The property claims that only an acceptance after the write excuses its loss.
@@ -118,6 +128,9 @@ struct Layout {
     period: Period,
     version: u8,
     mark: Mark,
+    is_key_closed: bool,
+    /// The count of losses when the mark was last open.
+    open_until: u8,
     /// The store at each address, identified by the version that added it. Zero means none.
     stores: [u8; MAX_PROCESSES],
     owners: Set,
@@ -159,10 +172,10 @@ struct Process {
 }
 
 impl Process {
-    fn install(&mut self, layout: Layout) {
+    fn install(&mut self, layout: Layout, bug: Bug) {
         self.layout = Some(layout);
-        self.carries_loss &= layout.mark == Mark::Open;
-        if self.is_serving() {
+        self.carries_loss &= !layout.is_key_closed;
+        if self.is_serving() && (layout.mark == Mark::Open || bug != Bug::ForgetsScopedPeriod) {
             self.remembered = Some(layout.period);
         }
     }
@@ -172,7 +185,7 @@ impl Process {
     }
 
     fn is_serving(&self) -> bool {
-        !self.carries_loss && self.layout.is_some_and(|layout| layout.mark == Mark::Open)
+        !self.carries_loss && self.layout.is_some_and(|layout| !layout.is_key_closed)
     }
 }
 
@@ -317,6 +330,7 @@ struct Fleet {
     addresses: usize,
     /// Whether the key has one owner, as in a region of one member. Otherwise every member owns it.
     has_one_owner: bool,
+    is_scoped: bool,
     budget: Budget,
     bug: Bug,
 }
@@ -417,7 +431,12 @@ impl Fleet {
         layout
     }
 
-    fn count_loss(&self, layout: &mut Layout, mark: Mark) {
+    fn count_loss(&self, layout: &mut Layout, mark: Mark, affects_key: bool) {
+        if layout.mark == Mark::Open {
+            layout.open_until = layout.period.losses;
+        }
+        layout.is_key_closed &= self.bug != Bug::ScopeReplacesEarlier;
+        layout.is_key_closed |= (affects_key || !self.is_scoped) && self.bug != Bug::NoMark;
         layout.period.losses += 1;
         if layout.mark != Mark::Forced && self.bug != Bug::NoMark {
             layout.mark = mark;
@@ -425,10 +444,10 @@ impl Fleet {
     }
 
     /// Gives `layout` to the `group`, whose owners exchange their data.
-    fn commit(state: &mut State, group: Set, layout: Layout) {
+    fn commit(&self, state: &mut State, group: Set, layout: Layout) {
         let has_write = state.holders() & group != 0;
         for at in each(group) {
-            state.processes[at].install(layout);
+            state.processes[at].install(layout, self.bug);
             state.processes[at].has_write = has_write && layout.owners & 1 << at != 0;
         }
     }
@@ -441,6 +460,10 @@ impl Fleet {
         process.carries_loss = process.remembered.is_some_and(|period| match self.bug {
             Bug::NoCarriedLoss => false,
             Bug::IgnoresLossCount => period.history != layout.period.history,
+            Bug::ScopeCoversCarriedLoss if layout.mark != Mark::Open => false,
+            _ if layout.mark != Mark::Open => {
+                period.history != layout.period.history || period.losses < layout.open_until
+            }
             _ => period != layout.period,
         });
     }
@@ -451,7 +474,7 @@ impl Fleet {
         state.clusters += 1;
         let layout = self.successor(&empty, founders, 0);
         each(founders).for_each(|at| self.enter(&mut state.processes[at], &layout));
-        Self::commit(state, founders, layout);
+        self.commit(state, founders, layout);
     }
 
     /// Forces a layout. The other survivors adopt it in steps of their own.
@@ -462,8 +485,10 @@ impl Fleet {
         let history = &mut layout.period.history;
         history.forks[usize::from(history.depth)] = Fork { parent: parent.version, removed };
         history.depth += 1;
-        self.count_loss(&mut layout, Mark::Forced);
-        state.processes[by].install(layout);
+        let keeps_key =
+            is_majority(!removed, parent.owners) || self.bug == Bug::ForcedKeepsHalf && parent.can_spare(removed);
+        self.count_loss(&mut layout, Mark::Forced, !keeps_key);
+        state.processes[by].install(layout, self.bug);
     }
 
     fn adopt(&self, state: &mut State, by: usize, layout: Layout) {
@@ -471,8 +496,9 @@ impl Fleet {
         if own.stores[by] != layout.stores[by] {
             return state.processes[by].discard();
         }
-        state.processes[by].install(layout);
-        let is_accepted = layout.mark == Mark::Open && own.period != layout.period && self.bug != Bug::NoMark;
+        state.processes[by].install(layout, self.bug);
+        let accepted_losses = if layout.mark == Mark::Open { layout.period.losses } else { layout.open_until };
+        let is_accepted = own.period.losses < accepted_losses && self.bug != Bug::NoMark;
         if is_accepted && self.bug != Bug::ClaimsLaterAcceptance {
             state.release_witness(by);
         }
@@ -482,7 +508,7 @@ impl Fleet {
     fn decide(&self, state: &mut State, by: usize, removed: Set, change: impl FnOnce(&mut Layout)) {
         let mut layout = self.successor(state.layout(by), 0, removed);
         change(&mut layout);
-        Self::commit(state, state.answering(by), layout);
+        self.commit(state, state.answering(by), layout);
     }
 
     fn hidden_loss(&self, state: &State) -> Option<&'static str> {
@@ -502,12 +528,26 @@ impl Fleet {
         })
     }
 
+    /// Checks that no two branches can both serve the key at quorum, unless a loss was accepted in one.
+    fn split_brain(state: &State) -> Option<&'static str> {
+        let has_quorum = |at: &usize| {
+            state.processes[*at].is_serving() && is_majority(state.agreeing(*at), state.layout(*at).owners)
+        };
+        let is_first_fork = |layout: &&Layout| {
+            layout.mark == Mark::Forced && layout.open_until == 0 && layout.period.history.cluster == 0
+        };
+        let forks = || each(state.joined()).filter(has_quorum).map(|at| state.layout(at)).filter(is_first_fork);
+        forks()
+            .any(|one| forks().any(|other| !one.shares_history(other)))
+            .then_some("two forced branches serve the key")
+    }
+
     fn harm_by_minority(state: &State) -> Option<&'static str> {
         if !state.must_stay_open {
             return None;
         }
         match state.first_history() {
-            Some(layout) if layout.mark != Mark::Open => Some("a minority's fault closed the stores"),
+            Some(layout) if layout.is_key_closed => Some("a minority's fault closed the stores"),
             Some(layout) if state.supports(layout) => None,
             _ => Some("the first history lost its majority to a minority's fault"),
         }
@@ -600,12 +640,15 @@ impl Model for Fleet {
                     Some(Write { period: state.layout(by).period, witness: Some(by), precedes_acceptance: false });
             }
             Action::Accept(by) => {
-                self.decide(&mut next, by, 0, |layout| layout.mark = Mark::Open);
+                self.decide(&mut next, by, 0, |layout| {
+                    *layout = Layout { mark: Mark::Open, is_key_closed: false, open_until: 0, ..*layout }
+                });
                 next.write = state.write.map(|write| Write { witness: None, precedes_acceptance: true, ..write });
             }
             Action::Remove { by, removed, .. } => self.decide(&mut next, by, removed, |layout| {
-                if !state.layout(by).can_spare(removed) {
-                    self.count_loss(layout, Mark::Lost);
+                let affects_key = !state.layout(by).can_spare(removed);
+                if affects_key || self.is_scoped {
+                    self.count_loss(layout, Mark::Lost, affects_key);
                 }
             }),
             Action::Force { by, .. } => self.force(&mut next, by),
@@ -614,9 +657,9 @@ impl Model for Fleet {
             Action::Join { by, through } => {
                 let layout = self.successor(state.layout(through), 1 << by, 0);
                 self.enter(&mut next.processes[by], &layout);
-                Self::commit(&mut next, state.answering(through) | 1 << by, layout);
+                self.commit(&mut next, state.answering(through) | 1 << by, layout);
             }
-            Action::ReportLoss(by) => self.decide(&mut next, by, 0, |layout| self.count_loss(layout, Mark::Lost)),
+            Action::ReportLoss(by) => self.decide(&mut next, by, 0, |layout| self.count_loss(layout, Mark::Lost, true)),
             Action::Yield(by) => {
                 next.processes[by].discard();
                 next.has_yielded_to_minority = !each(next.joined()).any(|at| next.has_majority(at));
@@ -635,6 +678,7 @@ impl Model for Fleet {
 
     fn violation(&self, state: &State) -> Option<String> {
         self.hidden_loss(state)
+            .or_else(|| Self::split_brain(state))
             .or_else(|| Self::harm_by_minority(state))
             .or_else(|| state.has_yielded_to_minority.then_some("a meeting left no history with a majority"))
             .or_else(|| self.lack_of_progress(state))
@@ -651,12 +695,13 @@ const ONE_CRASH: Budget = Budget { crashes: 1, ..NO_FAULTS };
 const ONE_CUT: Budget = Budget { cuts: 1, ..NO_FAULTS };
 const WRONG_VERDICT: Budget = Budget { wrong_verdicts: 1, ..ONE_CUT };
 const MOVING_CUT: Budget = Budget { cuts: 2, ..WRONG_VERDICT };
+const TWO_VERDICTS: Budget = Budget { wrong_verdicts: 2, ..ONE_CUT };
 const START_IN_CUT: Budget = Budget { starts: 1, ..WRONG_VERDICT };
 const ONE_OF_EACH: Budget = Budget { crashes: 1, ..START_IN_CUT };
 
 impl Fleet {
     fn new(founders: usize, budget: Budget) -> Self {
-        Self { founders, addresses: founders, has_one_owner: false, budget, bug: Bug::None }
+        Self { founders, addresses: founders, has_one_owner: false, is_scoped: false, budget, bug: Bug::None }
     }
 
     fn with_spare_address(self) -> Self {
@@ -665,6 +710,10 @@ impl Fleet {
 
     fn with_one_owner(self) -> Self {
         Self { has_one_owner: true, ..self }
+    }
+
+    fn scoped(self) -> Self {
+        Self { is_scoped: true, ..self }
     }
 
     fn check(self) {
@@ -699,6 +748,24 @@ fn fleet_recovers_from_wrong_verdicts_and_hides_no_loss() {
             fleet.with_one_owner().check();
         }
     }
+}
+
+#[test]
+fn loss_that_closes_only_the_affected_keys_hides_nothing() {
+    let crashes = Budget { crashes: 2, starts: 1, ..ONE_CUT };
+    for fleet in [Fleet::new(3, crashes), Fleet::new(2, TWO_VERDICTS), Fleet::new(3, TWO_VERDICTS)] {
+        for fleet in [fleet.scoped(), fleet.scoped().with_one_owner()] {
+            assert!(assert_safe(&format!("{fleet:?}"), &fleet) > 100);
+        }
+    }
+}
+
+#[test]
+fn scoped_loss_needs_each_of_its_rules() {
+    Fleet::new(4, Budget { crashes: 2, ..NO_FAULTS }).scoped().with_one_owner().refute(Bug::ScopeReplacesEarlier);
+    Fleet::new(2, TWO_VERDICTS).scoped().refute(Bug::ForcedKeepsHalf);
+    Fleet::new(3, WRONG_VERDICT).scoped().refute(Bug::ScopeCoversCarriedLoss);
+    Fleet::new(3, START_IN_CUT).with_spare_address().scoped().with_one_owner().refute(Bug::ForgetsScopedPeriod);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) fn start() -> NonBlocking {
 /// Keeps the metric of dropped lines up to date.
 pub(crate) async fn count_drops(node: Node) {
     loop {
-        let counter = &node.metrics().upkeep.log_lines_dropped;
+        let counter = node.until_rejoin().metrics().upkeep.log_lines_dropped.clone();
         counter.inc_by(dropped_lines() - counter.get());
         node.env().clock.sleep(Duration::from_secs(1)).await;
     }

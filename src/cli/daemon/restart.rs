@@ -18,6 +18,7 @@ impl RestartCheck {
     pub(crate) async fn wait_until_needed(&mut self, node: &Node) {
         loop {
             node.env().clock.sleep(POLL_INTERVAL).await;
+            let node = node.until_rejoin();
             if !node.replica().health().is_read_only() {
                 continue;
             }

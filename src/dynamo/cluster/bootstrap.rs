@@ -1,5 +1,6 @@
 //! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,10 +9,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tracing::{error, info};
 
+use super::fleet::Discovery;
 use super::joiners::Joiners;
 use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
-use super::{DirectoryContents, FleetMemory, JoinState, LayoutManager, joiner_space, reachability};
+use super::{
+    DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, joiner_space, reachability,
+};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
@@ -132,8 +136,18 @@ impl ClusterService {
         seeds.advertised()
     }
 
+    /// Returns the seeds that must all be empty for a new cluster. A fleet does without vacant addresses, if enough are left.
+    fn founders(&self, discovery: Option<&Discovery<'_>>) -> Vec<String> {
+        let all = self.current_seeds();
+        let Some(discovery) = discovery else { return all };
+        let vacant = discovery.vacant(&self.inner.seed_lookup.addresses());
+        let seeds = self.inner.seeds.lock();
+        let running: Vec<String> =
+            all.iter().filter(|seed| !vacant.contains(&seeds.configured(seed))).cloned().collect();
+        if Some(running.len()) >= self.inner.options.terms.bootstrap_expect { running } else { all }
+    }
+
     /// Returns whether a seed has turned out to be a member of an existing cluster.
-    #[cfg(feature = "cli")]
     pub(crate) fn has_found_cluster(&self) -> bool {
         self.inner.has_found_cluster.load(Ordering::Acquire)
     }
@@ -147,7 +161,14 @@ impl ClusterService {
     /// Runs until this node is a member and returns the newest layout. Returns `None` if it cannot join without
     /// operator action.
     pub async fn bootstrap_or_join(&self) -> Option<Layout> {
+        self.enter(None).await
+    }
+
+    /// Like [`Self::bootstrap_or_join`]. With `fleet`, it also returns once this node has become a guest.
+    pub(crate) async fn enter(&self, fleet: Option<&Fleet>) -> Option<Layout> {
         let inner = &self.inner;
+        let discovery = fleet.map(Discovery::new);
+        let discovery = discovery.as_ref();
         let directory = match inner.manager.directory() {
             Ok(directory) => directory,
             Err(error) => return self.refuse_to_serve(format!("the data directory cannot be read: {error}")),
@@ -178,19 +199,53 @@ impl ClusterService {
                     Ok(()) => self.advance(Bootstrap::on_flushed),
                     Err(error) => return self.refuse_to_serve(format!("the layout could not be stored: {error}")),
                 },
-                BootstrapStep::Probe { round, seeds } => self.probe_seeds(round, &seeds).await,
+                BootstrapStep::Probe { round, seeds } => self.probe_seeds(round, &seeds, discovery).await,
                 BootstrapStep::Wait { why } => {
+                    if let Some(chain) = discovery.and_then(Discovery::end_round) {
+                        return self.become_guest(chain).await;
+                    }
                     if inner.manager.join_state() != JoinState::Waiting(why.clone()) {
                         info!(why = why, "not in a cluster yet");
                     }
                     inner.manager.set_join_state(JoinState::Waiting(why));
                     inner.env.clock.sleep(PROBE_INTERVAL).await;
-                    let seeds = self.current_seeds();
+                    let seeds = self.founders(discovery);
                     self.advance(|bootstrap| bootstrap.begin_round_with(seeds, inner.env.clock.wall()))
                 }
                 BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
             };
         }
+    }
+
+    async fn become_guest(&self, chain: Chain) -> Option<Layout> {
+        let Inner { manager, peers, options, .. } = &*self.inner;
+        let layout = chain.newest().clone();
+        self.with_state(|bootstrap| *bootstrap = None);
+        if let Err(error) = manager.begin_as_guest(chain, &options.me.region).await {
+            return self.refuse_to_serve(format!("the layout could not be stored: {error}"));
+        }
+        peers.update_hello(|hello| hello.cluster = Some(layout.handshake_id()));
+        Some(layout)
+    }
+
+    /// Renews a guest's join request at the members that are up. Their heartbeats tell it of its admission.
+    pub(crate) fn ask_for_admission(&self, snapshot: &LayoutSnapshot, is_stopping: bool) {
+        let Inner { env, peers, .. } = &*self.inner;
+        for member in snapshot.newest().members().iter().filter(|member| peers.up().is_up(member.store)) {
+            let call = peers.call_store_at(
+                &member.peer_address,
+                Some(member.store),
+                self.join_request(is_stopping),
+                PROBE_TIMEOUT,
+            );
+            env.tasks.spawn(async move { drop(call.await) });
+        }
+    }
+
+    /// An instance that is stopping withdraws its request, by asking for an operator's plan.
+    fn join_request(&self, is_stopping: bool) -> RequestBody {
+        let BootstrapOptions { me, auto_join, .. } = &self.inner.options;
+        RequestBody::Probe(Probe { weight: me.weight, by_plan: is_stopping || !auto_join.get() })
     }
 
     /// Starts a task that stops serving if this node bootstrapped alone while another cluster lists its address as a
@@ -240,11 +295,14 @@ impl ClusterService {
     }
 
     /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
-    async fn probe_seeds(&self, round: u64, seeds: &[String]) -> BootstrapStep {
+    async fn probe_seeds(&self, round: u64, seeds: &[String], discovery: Option<&Discovery<'_>>) -> BootstrapStep {
+        let mut others: BTreeSet<String> = self.inner.contacts.iter().cloned().collect();
+        others
+            .extend(discovery.into_iter().flat_map(|discovery| discovery.vacant(&self.inner.seed_lookup.addresses())));
         let mut probes = FuturesUnordered::new();
-        for seed in seeds.iter().chain(self.inner.contacts.iter().filter(|contact| !seeds.contains(contact))) {
+        for seed in seeds.iter().chain(others.iter().filter(|other| !seeds.contains(other))) {
             let address = self.inner.seeds.lock().configured(seed);
-            probes.push(async move { (seed, self.probe(&address).await, address) });
+            probes.push(async move { (seed, self.probe(&address, discovery).await, address) });
         }
         let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
         let mut members = Vec::new();
@@ -253,6 +311,7 @@ impl ClusterService {
             if !is_member && !seeds.contains(seed) {
                 continue;
             }
+            self.inner.has_found_cluster.fetch_or(is_member, Ordering::AcqRel);
             members.extend(is_member.then_some(address));
             next = self.advance(|bootstrap| bootstrap.on_probe_result(round, seed, result));
             if !matches!(next, BootstrapStep::Wait { .. }) {
@@ -261,7 +320,6 @@ impl ClusterService {
         }
         // Always query the same member, so that the reported reason is stable.
         let Some(member) = members.iter().min() else { return next };
-        self.inner.has_found_cluster.store(true, Ordering::Release);
         let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
         let Reachability { problem, waits_for } = reply.unwrap_or_default();
         match (problem, next) {
@@ -274,11 +332,15 @@ impl ClusterService {
         }
     }
 
-    async fn probe(&self, seed: &str) -> ProbeResult {
-        let BootstrapOptions { me: Member { weight, .. }, ref auto_join, .. } = self.inner.options;
-        let by_plan = !auto_join.get();
-        let result =
-            self.inner.peers.call_address(seed, RequestBody::Probe(Probe { weight, by_plan }), PROBE_TIMEOUT).await;
+    async fn probe(&self, seed: &str, discovery: Option<&Discovery<'_>>) -> ProbeResult {
+        let call = async {
+            if let Some(discovery) = discovery {
+                discovery.check(seed, PROBE_TIMEOUT).await?;
+            }
+            let request = self.join_request(discovery.is_some_and(Discovery::is_stopping));
+            self.inner.peers.call_address(seed, request, PROBE_TIMEOUT).await
+        };
+        let result = call.await;
         match &result {
             Ok(answer) => self.inner.seeds.lock().reached_peer(seed, &answer.from.peer_address),
             Err(error) if error.reached_self() => self.inner.seeds.lock().reached_self(seed),
@@ -286,7 +348,13 @@ impl ClusterService {
         }
         let result = match result {
             Ok(answer) => match answer.reply.tell {
-                Some(ReplyBody::Probed(probed)) => self.interpret_probe_reply(&answer.from, probed),
+                Some(ReplyBody::Probed(probed)) => {
+                    let result = self.interpret_probe_reply(&answer.from, probed);
+                    if let (Some(discovery), ProbeResult::Ring(chain)) = (discovery, &result) {
+                        discovery.record_chain(answer.from.store, chain);
+                    }
+                    result
+                }
                 _ => ProbeResult::Busy,
             },
             Err(error) => ProbeResult::Silent(error.to_string()),
@@ -331,16 +399,19 @@ impl ClusterService {
 impl ClusterService {
     fn handle_probe(&self, from: &Hello, probe: Probe) -> Reply {
         let weight = self.inner.options.me.weight;
-        let answer =
-            self.with_state(|bootstrap| bootstrap.as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)));
+        let answer = match self.inner.manager.snapshot() {
+            Some(snapshot) if snapshot.is_guest() => None,
+            // The history may have grown since bootstrap.
+            Some(snapshot) => Some(ProbeAnswer::Ring((*snapshot.chain).clone())),
+            None => {
+                self.with_state(|bootstrap| bootstrap.as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)))
+            }
+        };
         let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight };
         Reply::new(ReplyBody::Probed(match answer {
             Some(ProbeAnswer::Ring(chain)) => {
-                // Send the current history, which may have grown since bootstrap.
-                let snapshot = self.inner.manager.snapshot();
-                let chain = snapshot.map_or_else(|| chain.encode(), |snapshot| snapshot.chain.encode());
                 self.register_joiner(from, &probe);
-                ProbeReply { chain: Some(chain), ..nothing }
+                ProbeReply { chain: Some(chain.encode()), ..nothing }
             }
             Some(ProbeAnswer::Fresh(seeds)) => ProbeReply { fresh: true, seeds, ..nothing },
             Some(ProbeAnswer::Busy) | None => nothing,
@@ -351,9 +422,10 @@ impl ClusterService {
     /// it has room for its share.
     fn register_joiner(&self, from: &Hello, probe: &Probe) {
         let Some(layout) = self.inner.manager.newest() else { return };
+        let is_empty = from.cluster.is_none() || self.inner.peers.guests().contains(from.store);
         if layout.member_by_store(from.store).is_some() {
             self.inner.joiners.forget(from.store);
-        } else if self.inner.joiners.record_probe(from, probe) {
+        } else if is_empty && self.inner.joiners.record_probe(from, probe) {
             let (inner, joiner) = (Arc::clone(&self.inner), from.clone());
             let weight = probe.weight;
             self.inner.env.tasks.spawn(async move {

@@ -248,7 +248,8 @@ impl BucketSettingsManager {
     pub(super) async fn handle_exchange(&self, from: &Hello, newest_layout: u64, theirs: BucketTable) -> Reply {
         self.inner.manager.catch_up_with_sender(from, newest_layout).await;
         let member = |snapshot: &LayoutSnapshot| {
-            snapshot.chain.live().iter().any(|layout| layout.member_by_store(from.store).is_some())
+            let is_listed = snapshot.chain.live().iter().any(|layout| layout.member_by_store(from.store).is_some());
+            (is_listed || self.inner.peers.guests().contains(from.store))
                 && !snapshot.chain.removed_stores().contains(&from.store)
         };
         if !self.inner.manager.borrow_snapshot().as_ref().is_some_and(|snapshot| member(snapshot)) {
@@ -280,6 +281,11 @@ impl BucketSettingsManager {
         };
         self.merge_entries(decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?).await?;
         Ok(reply.head)
+    }
+
+    /// Fetches a member's settings and layouts, and returns whether that succeeded.
+    pub(crate) async fn fetch_from(&self, store: StoreId) -> bool {
+        self.sync_with(store, &[]).await.is_ok()
     }
 
     /// Like [`Self::exchange_with`], but fails unless each side then has the layouts that the other had.

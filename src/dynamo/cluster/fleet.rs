@@ -3,6 +3,8 @@
 //! This is the I/O for `ring::fleet`. `survey` queries the other instances, and a second task proposes the layouts that
 //! follow, so that a slow proposal cannot fence this member.
 
+mod discovery;
+mod evacuation;
 mod options;
 mod survey;
 mod wire;
@@ -14,16 +16,18 @@ use std::time::Duration;
 
 use tracing::{debug, error, info, warn};
 
+pub(super) use self::discovery::Discovery;
+pub(crate) use self::evacuation::Evacuation;
 pub use self::options::{FleetOptions, OnDataLoss};
 use self::survey::Survey;
 use super::seed_lookup::SeedLookup;
 use super::{ClusterService, JoinState, Joiners, LayoutSnapshot, NodeContext, ProposalOutcome, ProposeError};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::platform::env::Bug;
-use crate::platform::transport::messages::fleet::QueryFleet;
-use crate::protocol::ring::Layout;
-use crate::protocol::ring::fleet::rules::{RemovalInputs, next_removal};
-use crate::protocol::ring::fleet::{self, FleetState, History, Removal, RemovalKind};
+use crate::platform::transport::messages::fleet::{ConfirmCopy, QueryFleet};
+use crate::protocol::ring::fleet::rules::{RemovalInputs, URGENT_IF_SILENT, next_removal};
+use crate::protocol::ring::fleet::{self, FleetState, History, RegionalCopy, Removal, RemovalKind};
+use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Setting, StoreId};
 
@@ -44,9 +48,9 @@ pub(crate) struct FleetMemory {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum StoresClosed {
     #[error(
-        "this fleet has lost members that may have had the only copies of acknowledged writes, so its store buckets \
-         are closed; to reopen them with the data that is left, run `quorate layout accept-data-loss` or call \
-         Node::accept_data_loss"
+        "this fleet has lost members that may have had the only copies of acknowledged writes, so the affected \
+         partitions of its store buckets are closed; to reopen them with the data that is left, run \
+         `quorate layout accept-data-loss` or call Node::accept_data_loss"
     )]
     DataLost,
     #[error(
@@ -79,6 +83,8 @@ struct Inner {
     survey: Mutex<Survey>,
     /// The start of the last round of queries that a majority answered.
     majority_at: AtomicU64,
+    /// Whether this member is cut off together with so many others that the rest cannot safely remove them.
+    is_needed: AtomicBool,
     memory: Mutex<FleetMemory>,
     /// Whether this process has served writes that its new history may lack, and has yet to see the stores closed.
     must_mark_loss: AtomicBool,
@@ -104,26 +110,31 @@ impl Fleet {
             is_leaving,
             survey: Mutex::default(),
             majority_at: AtomicU64::new(0),
+            is_needed: AtomicBool::new(false),
             memory: Mutex::new(memory),
             must_mark_loss: AtomicBool::new(false),
             followed: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
         node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
-            this.answer(caller.hello.store, &query)
+            this.answer(&caller.hello, &query)
+        });
+        node.peers.register(this.clone(), |this, caller, ConfirmCopy { layout }| async move {
+            let holder = this.inner.node.replica.identity().store();
+            this.inner.survey.lock().copies.push(RegionalCopy { holder, source: caller.hello.store, layout });
         });
         this
     }
 
-    /// Starts the tasks of a member. Must be called before it serves requests.
+    /// Starts the tasks of a member or guest. Must be called before it serves requests.
     pub(crate) fn begin(&self) {
         let Inner { node, memory, must_mark_loss, majority_at, followed, .. } = &*self.inner;
-        let Some(joined) = node.layout_manager.newest().and_then(|layout| layout.fleet_history()) else { return };
+        let Some(joined) = node.layout_manager.newest() else { return };
         let served_in = memory.lock().served_in.filter(|_| !node.env.buggify.injects(Bug::ForgetLoss));
-        let is_carried = served_in.is_some_and(|earlier| joined.may_lack_writes_of(&earlier));
+        let is_carried = served_in.is_some_and(|earlier| joined.may_hide_writes_of(&earlier));
         must_mark_loss.store(is_carried, Ordering::Release);
         majority_at.store(node.env.clock.now().0, Ordering::Release);
-        *followed.lock() = Some(joined);
+        *followed.lock() = joined.fleet_history();
         self.follow_layout();
         node.env.tasks.spawn(self.clone().run_surveys());
         node.env.tasks.spawn(self.clone().run_proposals());
@@ -140,23 +151,33 @@ impl Fleet {
         FleetMemory { rejoins: memory.rejoins + 1, ..memory }
     }
 
-    /// Checks that this member may serve a store request. `is_weak` returns whether the request could succeed without a
-    /// quorum.
-    pub(crate) fn check_stores(&self, is_weak: impl FnOnce(&Layout) -> bool) -> Result<(), StoresClosed> {
-        let Inner { node, options, must_mark_loss, .. } = &*self.inner;
+    /// Checks that this node may serve a store request. `is_affected` returns whether a loss has closed a part that the request
+    /// needs, and `is_weak` whether the request could succeed without a quorum.
+    pub(crate) fn check_stores(
+        &self,
+        is_affected: impl FnOnce(&Layout) -> bool,
+        is_weak: impl FnOnce(&Layout) -> bool,
+    ) -> Result<(), StoresClosed> {
+        let Inner { node, options, must_mark_loss, is_needed, .. } = &*self.inner;
         let snapshot = node.layout_manager.borrow_snapshot();
-        let Some(newest) = snapshot.as_ref().map(|snapshot| snapshot.newest()) else { return Ok(()) };
-        if newest.fleet().is_some_and(FleetState::is_lost) || must_mark_loss.load(Ordering::Acquire) {
+        let Some(snapshot) = snapshot.as_ref() else { return Ok(()) };
+        let newest = snapshot.newest();
+        if newest.fleet().is_some_and(FleetState::is_lost) && is_affected(newest)
+            || must_mark_loss.load(Ordering::Acquire)
+        {
             return Err(StoresClosed::DataLost);
         }
         let isolated_for = self.time_without_majority();
-        if isolated_for >= options.fence_after() && is_weak(newest) && !node.env.buggify.injects(Bug::NoFence) {
+        let is_fenced = isolated_for >= options.fence_after()
+            || isolated_for >= URGENT_IF_SILENT / 2 && !is_needed.load(Ordering::Acquire)
+            || snapshot.is_guest() && !self.own_report().has_majority;
+        if is_fenced && is_weak(newest) && !node.env.buggify.injects(Bug::NoFence) {
             return Err(StoresClosed::Fenced(isolated_for));
         }
         Ok(())
     }
 
-    fn time_without_majority(&self) -> Duration {
+    pub(crate) fn time_without_majority(&self) -> Duration {
         self.inner.node.env.clock.now().since(Mono(self.inner.majority_at.load(Ordering::Acquire)))
     }
 
@@ -192,28 +213,33 @@ impl Fleet {
     fn follow_layout(&self) {
         let Inner { node, memory, must_mark_loss, followed, .. } = &*self.inner;
         let mut followed = followed.lock();
-        let snapshot = node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member());
-        let Some((before, history)) = followed.zip(snapshot.and_then(|it| it.newest().fleet_history())) else { return };
+        let Some(snapshot) =
+            node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member() || snapshot.is_guest())
+        else {
+            return;
+        };
+        let Some((before, history)) = followed.zip(snapshot.newest().fleet_history()) else { return };
         *followed = Some(history);
         let has_new_loss = history.state.losses > before.state.losses;
         if has_new_loss {
             error!(
                 losses = history.state.losses,
-                "this fleet may have lost acknowledged writes, and closes its stores"
+                "this fleet may have lost acknowledged writes, and closes the affected partitions of its stores"
             );
         }
         if !history.state.is_lost() && (has_new_loss || before.state.is_lost()) {
             warn!("the loss was accepted; the stores are open, with the data that is left");
         }
-        if has_new_loss || history.state.is_lost() {
+        let is_all_closed = snapshot.newest().closes_all_stores();
+        if is_all_closed || has_new_loss && !history.state.is_lost() {
             must_mark_loss.store(false, Ordering::Release);
         }
-        let is_open = !history.state.is_lost() && !must_mark_loss.load(Ordering::Acquire);
-        if is_open {
+        let carries_loss = must_mark_loss.load(Ordering::Acquire);
+        if !is_all_closed && !carries_loss {
             memory.lock().served_in = Some(history);
         }
         let metrics = &node.metrics.fleet;
-        metrics.data_lost.set(i64::from(!is_open));
+        metrics.data_lost.set(i64::from(history.state.is_lost() || carries_loss));
         metrics.data_losses.inc_by(u64::from(history.state.losses).saturating_sub(metrics.data_losses.get()));
     }
 
@@ -223,7 +249,7 @@ impl Fleet {
             node.env.clock.sleep(POLL_INTERVAL).await;
             self.follow_layout();
             let Some(snapshot) = node.layout_manager.snapshot() else { continue };
-            if matches!(node.layout_manager.join_state(), JoinState::Refused(_)) {
+            if snapshot.is_guest() || matches!(node.layout_manager.join_state(), JoinState::Refused(_)) {
                 continue;
             }
             match self.take_next_step(&snapshot).await {
@@ -242,7 +268,7 @@ impl Fleet {
         let is_marked = snapshot.newest().fleet().is_some_and(FleetState::is_lost);
         if let Some(removal) = self.due_removal(snapshot) {
             self.remove(snapshot, &removal).await?;
-        } else if must_mark_loss.load(Ordering::Acquire) && !is_marked {
+        } else if must_mark_loss.load(Ordering::Acquire) && !snapshot.newest().closes_all_stores() {
             warn!("this process has served writes that the fleet that it has rejoined may lack");
             node.layout_manager.propose(fleet::mark_loss(&snapshot.chain)?, PROPOSAL_TIMEOUT).await?;
         } else if is_marked && options.on_data_loss == OnDataLoss::Continue {
@@ -261,11 +287,21 @@ impl Fleet {
         };
         let members = snapshot.newest().members().iter().map(|member| member.store);
         let unsynced: BTreeSet<StoreId> = members.filter(is_unsynced).collect();
-        let seen =
-            RemovalInputs { reports: &reports, remove_after: self.inner.options.remove_after, unsynced: &unsynced };
+        let seen = RemovalInputs {
+            reports: &reports,
+            remove_after: self.inner.options.remove_after,
+            unsynced: &unsynced,
+            is_urgent: self.has_stopping_member(),
+        };
         let mut removal = next_removal(snapshot.view(), &seen)?;
         if removal.kind == RemovalKind::Lossy && node.env.buggify.injects(Bug::RemoveDespiteRisk) {
             removal.kind = RemovalKind::Safe;
+        }
+        let newest = snapshot.newest();
+        let mut survivors = newest.members().iter().filter(|member| !removal.stores.contains(&member.store));
+        if survivors.any(|member| node.layout_manager.releases().of(newest, member.store) < Some(Release::LOSS_SCOPES))
+        {
+            removal.scope = None;
         }
         Some(removal)
     }

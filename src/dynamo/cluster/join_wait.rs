@@ -38,6 +38,7 @@ pub(crate) struct MissingMajority {
     unreachable: Vec<String>,
     /// Whether this node votes. A joiner that is cut off must not be told to force out the cluster that it joins.
     is_voter: bool,
+    is_fleet: bool,
 }
 
 impl MissingMajority {
@@ -47,12 +48,21 @@ impl MissingMajority {
         (!snapshot.reaches_majority(up)).then(|| Self {
             unreachable: down.map(|member| member.name.clone()).collect(),
             is_voter: snapshot.is_voter(),
+            is_fleet: snapshot.newest().fleet().is_some(),
         })
     }
 }
 
 impl fmt::Display for MissingMajority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_fleet {
+            return write!(
+                f,
+                "the layout cannot change while no majority of the voting members is reachable; check the network to {}. \
+                 If they have stopped, the fleet recovers once the seeds no longer list them",
+                self.unreachable.join(", ")
+            );
+        }
         write!(
             f,
             "the layout cannot change while no majority of the voting members is reachable; check the network, or start \

@@ -73,10 +73,7 @@ impl Joiners {
         let Probe { weight, by_plan } = *probe;
         let (now, mut applicants) = (self.clock.now(), self.entries.lock());
         applicants.retain(|_, joiner| now.since(joiner.last_probe) < FORGET_AFTER);
-        if weight == 0
-            || from.cluster.is_some()
-            || applicants.len() >= MAX_JOINERS && !applicants.contains_key(&from.store)
-        {
+        if weight == 0 || applicants.len() >= MAX_JOINERS && !applicants.contains_key(&from.store) {
             return false;
         }
         let member = Member {
@@ -121,7 +118,7 @@ impl Joiners {
         self.entries.lock().get(&store).is_some_and(|joiner| joiner.by_plan)
     }
 
-    /// Removes the entry of a node that has been admitted.
+    /// Removes the entry of a node that has been admitted or has stopped.
     pub(super) fn forget(&self, store: StoreId) {
         self.entries.lock().remove(&store);
     }

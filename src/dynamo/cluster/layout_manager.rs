@@ -95,6 +95,7 @@ pub(super) struct Inner {
     join_state: watch::Sender<JoinState>,
     changes: watch::Sender<u64>,
     history_observer: OnceLock<HistoryObserver>,
+    guest_region: OnceLock<Arc<str>>,
     /// Time of the last layout fetch from each peer. The lock allows one fetch at a time.
     last_fetch: tokio::sync::Mutex<BTreeMap<StoreId, Mono>>,
 }
@@ -153,6 +154,7 @@ impl LayoutManager {
             join_state: watch::channel(JoinState::Starting).0,
             changes: watch::channel(0).0,
             history_observer: OnceLock::new(),
+            guest_region: OnceLock::new(),
             last_fetch: tokio::sync::Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -215,6 +217,13 @@ impl LayoutManager {
         WriteFences(self).load()?;
         self.publish(|_| LayoutSnapshot::new(Arc::new(chain), Arc::new(trackers), Arc::new(merged), inner.me));
         Ok(())
+    }
+
+    /// Stores and activates a history that does not list this node.
+    pub(super) async fn begin_as_guest(&self, chain: Chain, region: &str) -> Result<(), ReplicaError> {
+        self.inner.guest_region.get_or_init(|| region.into());
+        self.flush(&chain).await?;
+        self.begin(chain).await
     }
 
     /// Returns the current layout snapshot, or `None` before this node has joined a cluster.
@@ -293,7 +302,9 @@ impl LayoutManager {
     fn publish(&self, next: impl FnOnce(Option<&LayoutSnapshot>) -> LayoutSnapshot) {
         let inner = &self.inner;
         let _lock = inner.publishing.lock();
-        let next = Arc::new(next(inner.snapshot.load().as_deref()));
+        let mut next = next(inner.snapshot.load().as_deref());
+        next.guest_region = inner.guest_region.get().cloned();
+        let next = Arc::new(next);
         let head = next.newest().version();
         let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));
         if !same {
@@ -528,7 +539,7 @@ impl LayoutManager {
             merged.prune(&chain, &fresh);
             (Some(chain), Some(trackers), Some(merged))
         });
-        if !member {
+        if !member && !self.snapshot().is_some_and(|current| current.is_guest()) {
             self.refuse_as_removed(version);
         }
         Ok(())
@@ -583,7 +594,7 @@ impl LayoutManager {
                 let gap = matches!(error, ChainError::Gap { .. }) && other.live_from() > snapshot.newest().version();
                 if ours && other.removed_stores().contains(&self.inner.me) {
                     self.refuse_as_removed(other.newest().version());
-                } else if ours && gap && was_bystander(&snapshot, other) {
+                } else if ours && gap && (snapshot.is_guest() || was_bystander(&snapshot, other)) {
                     info!(
                         from = snapshot.newest().version(),
                         "catching up with layouts that moved none of this node's data"

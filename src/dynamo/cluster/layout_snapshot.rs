@@ -21,12 +21,14 @@ pub struct LayoutSnapshot {
     pub me: StoreId,
     /// The layout that reads use.
     read: u64,
+    /// This node's region, if it has begun as the guest of a fleet.
+    pub(super) guest_region: Option<Arc<str>>,
 }
 
 impl LayoutSnapshot {
     pub(super) fn new(chain: Arc<Chain>, trackers: Arc<Trackers>, merged: Arc<FinishedTransfers>, me: StoreId) -> Self {
         let read = ChainView { chain: &chain, trackers: &trackers, me }.read_layout().version();
-        Self { chain, trackers, merged, me, read }
+        Self { chain, trackers, merged, me, read, guest_region: None }
     }
 
     /// Borrows the snapshot as a view for evaluating layout change rules.
@@ -46,7 +48,7 @@ impl LayoutSnapshot {
     /// It is that of the newest layout, so it changes when a move or its abort is committed. That is safe before any data
     /// has moved: a `local_` level counts the owners that each live layout has in the region, on any coordinator.
     pub(crate) fn region(&self) -> &str {
-        self.chain.member(self.me).map_or("", |member| &member.region)
+        self.chain.member(self.me).map_or_else(|| self.guest_region.as_deref().unwrap_or(""), |member| &member.region)
     }
 
     /// Returns the version of the layout that reads use.
@@ -66,6 +68,11 @@ impl LayoutSnapshot {
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.newest().member_by_store(self.me).is_some()
+    }
+
+    /// Returns whether this node serves through the members of a fleet that has not admitted it yet.
+    pub(crate) fn is_guest(&self) -> bool {
+        self.guest_region.is_some() && !self.is_member() && !self.chain.removed_stores().contains(&self.me)
     }
 
     pub(crate) fn is_voter(&self) -> bool {

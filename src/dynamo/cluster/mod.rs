@@ -47,7 +47,7 @@ pub(crate) use consensus::EarlierTwin;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
 pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};
-pub(crate) use fleet::{Fleet, FleetMemory, StoresClosed};
+pub(crate) use fleet::{Evacuation, Fleet, FleetMemory, StoresClosed};
 pub use fleet::{FleetOptions, OnDataLoss};
 pub(crate) use gossiper::MAX_STRANDED_BUCKETS;
 pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};

@@ -68,6 +68,38 @@ impl SeedLookup {
         self.seeds.iter().flat_map(expand).collect()
     }
 
+    pub(super) fn names(&self) -> Vec<String> {
+        self.seeds.iter().filter(|seed| is_name(seed)).cloned().collect()
+    }
+
+    /// Returns whether this node and another both have seed names, but none in common.
+    pub(super) fn is_unrelated_to(&self, other_names: &[String]) -> bool {
+        let names = self.names();
+        !names.is_empty() && !other_names.is_empty() && !names.iter().any(|name| other_names.contains(name))
+    }
+
+    /// Returns the seeds, and all addresses that their lookups have found.
+    pub(super) fn all_known(&self) -> Vec<String> {
+        self.seeds.iter().chain(self.found.lock().values().flatten()).cloned().collect()
+    }
+
+    /// Returns whether the seed names lead to some of `addresses` and to no others. This node's own name does not count.
+    pub(super) fn leads_only_to(&self, addresses: &[String], own_address: &str) -> bool {
+        let found = self.found.lock();
+        let names = self.names();
+        let mut matches = names
+            .iter()
+            .filter(|name| *name != own_address)
+            .filter_map(|name| {
+                if addresses.contains(name) {
+                    return Some(true);
+                }
+                Some(found.get(name)?.iter().all(|address| addresses.contains(address)))
+            })
+            .peekable();
+        matches.peek().is_some() && matches.all(|is_match| is_match)
+    }
+
     /// Returns the addresses of all seeds, if some seed is a name and every lookup has succeeded.
     pub(super) fn complete_listing(&self) -> Option<BTreeSet<String>> {
         let found = self.found.lock();

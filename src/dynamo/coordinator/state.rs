@@ -240,7 +240,7 @@ impl Coordinator {
         Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
     }
 
-    /// Like [`Self::routes`], but fails unless this node is a member.
+    /// Like [`Self::routes`], but fails unless this node is a member or a guest.
     #[inline]
     pub(super) fn member_routes(&self) -> Result<(Arc<LayoutSnapshot>, Arc<Routes>), Error> {
         let Some((known, routes)) = self.routes() else {
@@ -248,7 +248,7 @@ impl Coordinator {
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         };
         let layout = known.newest();
-        if !known.is_member() {
+        if !known.is_member() && !known.is_guest() {
             let detail = format!("this node was removed from the cluster by layout {}", layout.version());
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         }

@@ -126,7 +126,7 @@ impl Peers {
             return Some(refuse(RefusalCode::Unknown, "this node does not support that request type"));
         };
         let is_member = self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, from.store).is_some());
-        if registration.members_only && !is_member {
+        if registration.members_only && !is_member && !self.guests().contains(from.store) {
             return Some(refuse(RefusalCode::NotOwner, "the sender is in no live layout known to this node"));
         }
         let caller = Caller {

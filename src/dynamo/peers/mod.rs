@@ -17,6 +17,7 @@ mod contact;
 mod degradation;
 mod distances;
 mod extensions;
+mod guests;
 mod heartbeat;
 mod identity_check;
 mod layout_lag;
@@ -235,6 +236,7 @@ struct Inner {
     down_causes: Mutex<BTreeMap<StoreId, heartbeat::DownCause>>,
     clocks: Mutex<clocks::Clocks>,
     contact: contact::MajorityContact,
+    guests: guests::Guests,
     seen: ObservedStores,
     addresses: addresses::AddressBook,
     /// Whether any peer has been up since this process started, or there has been none to reach.
@@ -305,6 +307,7 @@ impl Peers {
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
             contact: contact::MajorityContact::default(),
             active_members: ArcSwap::default(),
+            guests: guests::Guests::new(&env.clock),
             seen,
             addresses,
             has_reached_cluster: AtomicBool::new(false),
@@ -326,6 +329,15 @@ impl Peers {
         self.register(self.clone(), Self::serve_move);
         self.inner.services.store(Some(Arc::new(services)));
         self.serve();
+    }
+
+    /// Rejects all further requests. This node can still send its own.
+    pub(crate) fn stop_serving(&self) {
+        self.inner.services.store(None);
+    }
+
+    pub(crate) fn guests(&self) -> &guests::Guests {
+        &self.inner.guests
     }
 
     /// Drops the request handlers. Further requests are rejected, and none is sent to a member.
@@ -626,17 +638,25 @@ impl Peers {
                 let Some(chain) = chain.as_ref() else {
                     return Err(CallError::NotSent("this node has not joined a cluster yet".into()));
                 };
-                let Some(member) = member_of(chain, store) else {
-                    return Err(CallError::NotSent("the target node is not a member".into()));
+                let moves = this.inner.addresses.moves();
+                let guest;
+                let (peer, address) = if let Some(member) = member_of(chain, store) {
+                    (&member.name, moves.address_of(member))
+                } else {
+                    guest = this
+                        .guests()
+                        .get(store)
+                        .ok_or_else(|| CallError::NotSent("the target node is not a member".into()))?;
+                    (&guest.name, guest.peer_address.as_str())
                 };
                 let budget_us = u64::try_from(budget.as_micros()).unwrap_or(u64::MAX);
                 let head = chain.newest().version();
-                let span = step.span.as_ref().inspect(|span| span.set_peer(&member.name));
+                let span = step.span.as_ref().inspect(|span| span.set_peer(peer));
                 let trace = span.map(|span| span.trace).or(this.trace).map(|trace| this.trace_for(store, trace));
                 let header = RequestHeader { newest_layout: head, counted, older_layouts: also, budget_us, trace };
                 let request = header.into_request(body);
                 this.inner.metrics.transport.calls.inc();
-                this.inner.transport.call(this.inner.addresses.moves().address_of(member), Some(store), request, budget)
+                this.inner.transport.call(address, Some(store), request, budget)
             };
             let timed = is_replica_call.then(|| degradation::TimedCall::start(&this, store, sent));
             let answer = called.await;

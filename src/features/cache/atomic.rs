@@ -228,7 +228,15 @@ impl Cache {
             Ok((Change::Delete, output)) => (None, output),
             Ok((Change::Keep, output)) => {
                 let entry = current.clone().filter(|_| operation.returns_entry(version));
-                return Ok((Applied { entry, ..unchanged(Ok(output)) }, None));
+                // Otherwise the entry of a former owner could arrive, and undo a delete that has found nothing.
+                let needs_marker = stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
+                let delivery = needs_marker.then(|| {
+                    let version = self.contacts.tick();
+                    let marker =
+                        CacheRecord { version, written: version, requests: vec![NO_REQUEST], ..CacheRecord::default() };
+                    self.deliver(target, &marker, target.bucket.all_owners(target.partition), timeout)
+                });
+                return Ok((Applied { entry, ..unchanged(Ok(output)) }, delivery));
             }
             Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
         };
@@ -248,6 +256,10 @@ fn is_collection(record: &CacheRecord) -> bool {
     const MIN_BYTES: usize = 2 << 10;
     record.value.as_ref().is_some_and(|value| value.len() >= MIN_BYTES)
         && ValueType::of(record.content_type.as_deref()) != ValueType::String
+}
+
+fn may_write(operation: &Operation) -> bool {
+    !operation.is_read() && !matches!(&operation.action, Action::Redis(program) if program.is_read_only())
 }
 
 fn id_of(target: &Target) -> ObjectId {

@@ -198,6 +198,7 @@ impl Cache {
         self.metrics.cache.invalidations.inc();
         let now = self.env.clock.now();
         if target.bucket.backing().is_none() {
+            self.handoff.update_log(&target.bucket, Some(target.token), now);
             let is_kept = self.table.apply(target, change, from, now);
             self.report_change(target);
             return is_kept;

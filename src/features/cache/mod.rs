@@ -14,6 +14,7 @@ mod catalog;
 mod contact;
 mod entry;
 mod gaps;
+mod handoff;
 mod invalidate;
 mod list;
 mod load;
@@ -39,6 +40,7 @@ mod write;
 
 pub(crate) use backing::CacheHost;
 pub(crate) use catalog::{CacheBucket, Source};
+pub(crate) use handoff::finish_handoff;
 pub use options::CacheOptions;
 pub(crate) use origin::check_origin;
 pub(crate) use settings::{DEFAULT_TTL, parse_settings};

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use super::announce::{Announcer, MAX_ANNOUNCEMENTS};
 use super::backing::CacheHost;
 use super::catalog::Target;
+use super::handoff::{self, Handoff};
 use super::invalidate::Required;
 use super::messages::{
     CacheKey, CacheRecord, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
@@ -35,6 +36,7 @@ impl Cache {
         self.peers.register(Arc::clone(self), Self::handle_operation);
         self.peers.register(Arc::clone(self), Self::handle_relay);
         self.peers.register(Arc::clone(self), Self::handle_list);
+        handoff::serve(self);
         let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
         replica.observe_commits(Announcer { cache: Arc::downgrade(self), queue });
         self.env.tasks.spawn(Arc::clone(self).run_announcements(changes));
@@ -140,13 +142,19 @@ impl Cache {
             let _ = self.confirm(&target, &mut delivery, &Required::default(), (deadline, deadline)).await;
             return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
         }
-        let is_local = target.bucket.layout().region_of(caller.hello.store) == Some(&target.bucket.region);
+        let is_local = match target.bucket.layout().region_of(caller.hello.store) {
+            Some(region) => region == target.bucket.region,
+            None => caller.hello.region == target.bucket.region && self.peers.guests().contains(caller.hello.store),
+        };
         let from = if is_local { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
         let is_kept = self.receive(&target, change.clone(), &message.missed_by, from) && is_same_bucket;
         // The sender may have new owners, to which this node must pass on the changes of senders that are behind.
         self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         let has_moved = target.bucket.moves.of(target.partition) > caller.newest_layout;
-        u32::from(is_kept && (!has_moved || Box::pin(self.pass_on(&target, change, caller.budget / 2)).await))
+        // A former owner may have handed off the entry that this change replaces.
+        let must_pass_on = has_moved && (is_kept || is_same_bucket && Handoff::applies_to(&target.bucket));
+        let has_reached_owners = !must_pass_on || Box::pin(self.pass_on(&target, change, caller.budget / 2)).await;
+        u32::from(is_kept && has_reached_owners)
     }
 
     /// Delivers a change from a sender with an older layout to this region's owners. Returns whether all have it.

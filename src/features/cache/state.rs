@@ -1,16 +1,19 @@
 //! The state that all cache operations on a node share, and its periodic maintenance.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
 
 use super::backing::CacheHost;
 use super::catalog::{CacheBucket, Catalog, CatalogVersion, Source, Target};
 use super::contact::Contacts;
 use super::gaps::Gap;
+use super::handoff::{self, Departing, Handoff};
 use super::missed::MissedWrites;
 use super::options::CacheOptions;
 use super::origin::Origins;
@@ -58,7 +61,9 @@ pub(crate) struct Cache {
     pub(super) layouts: LayoutManager,
     settings: BucketSettingsManager,
     catalog: ArcSwap<Catalog>,
-    last_sweep: Mutex<(CatalogVersion, Mono)>,
+    pub(super) handoff: Handoff,
+    last_sweep: Mutex<(Arc<Catalog>, Mono)>,
+    last_guests: Mutex<Vec<StoreId>>,
 }
 
 impl Cache {
@@ -97,7 +102,9 @@ impl Cache {
             layouts: layout_manager.clone(),
             settings: settings.clone(),
             catalog: ArcSwap::default(),
+            handoff: Handoff::default(),
             last_sweep: Mutex::default(),
+            last_guests: Mutex::default(),
         }))
     }
 
@@ -200,20 +207,47 @@ impl Cache {
     }
 
     /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.
-    pub(crate) fn maintain(&self) {
+    pub(crate) fn maintain(self: &Arc<Self>) {
         let (now, catalog, memory) = (self.env.clock.now(), self.catalog(), &self.table.memory);
         self.table.drop_lapsed_leases(now);
+        let guests = self.peers.guests().added_to(Vec::new());
+        if std::mem::replace(&mut *self.last_guests.lock(), guests.clone()) != guests {
+            self.catalog_changed.notify_one();
+        }
+        catalog.buckets.values().for_each(|bucket| self.handoff.update_log(bucket, None, now));
         let mut last_sweep = self.last_sweep.lock();
-        if last_sweep.0 != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
-            *last_sweep = (catalog.version, now);
-            let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect_map();
-            memory.retain(|key, entry| {
-                entry.is_worth_keeping(now) && live.get(&key.0).is_some_and(|bucket| bucket.is_owner(entry.partition))
-            });
+        if last_sweep.0.version != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
+            let (earlier, _) = std::mem::replace(&mut *last_sweep, (Arc::clone(&catalog), now));
+            handoff::start(self, self.sweep(&catalog, &earlier, now));
         }
         self.metrics.cache.bytes.set(gauge_value(memory.weight()));
         self.metrics.cache.entries.set(gauge_value(memory.len()));
         self.metrics.cache.running_loads.set(gauge_value(self.table.running_loads()));
+    }
+
+    /// Removes the entries that `catalog` has no use for. Returns those that a new owner should get.
+    fn sweep(&self, catalog: &Catalog, earlier: &Catalog, now: Mono) -> Vec<Departing> {
+        let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect_map();
+        let departing = RefCell::new(Vec::new());
+        self.table.memory.retain(|key, entry| {
+            let Some(bucket) = live.get(&key.0).filter(|_| entry.is_worth_keeping(now)) else { return false };
+            if bucket.is_owner(entry.partition) {
+                return true;
+            }
+            if let Some(former) = earlier.buckets.get(&bucket.name)
+                && Handoff::applies_to(bucket)
+                && former.namespace == key.0
+                && former.is_owner(entry.partition)
+            {
+                departing.borrow_mut().push(Departing {
+                    bucket: Arc::clone(former),
+                    key: Bytes::copy_from_slice(&key.1),
+                    entry: Arc::clone(entry),
+                });
+            }
+            false
+        });
+        departing.into_inner()
     }
 }
 

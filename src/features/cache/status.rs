@@ -24,7 +24,7 @@ impl Cache {
         let mut running: BTreeMap<StoreId, DropGuard> = BTreeMap::new();
         loop {
             self.catalog_changed.notified().await;
-            let members = self.other_members();
+            let members = self.contact_peers();
             self.contacts.set_members(&members);
             running.retain(|store, _| members.contains(store));
             for store in members {
@@ -53,6 +53,11 @@ impl Cache {
         let catalog = self.catalog();
         let members = catalog.buckets.values().take(1).flat_map(|bucket| bucket.layout().members());
         members.map(|member| member.store).filter(|store| *store != self.me).collect()
+    }
+
+    /// Returns the other nodes that can coordinate a write, which in a fleet include its guests.
+    pub(super) fn contact_peers(&self) -> Vec<StoreId> {
+        if self.catalog().buckets.is_empty() { Vec::new() } else { self.peers.guests().added_to(self.other_members()) }
     }
 
     async fn exchange_status(&self, store: StoreId) {

@@ -72,7 +72,7 @@ impl Broker {
     }
 
     fn other_members(&self) -> Vec<StoreId> {
-        self.peers.members().into_iter().filter(|member| *member != self.me).collect()
+        self.peers.guests().added_to(self.peers.members()).into_iter().filter(|member| *member != self.me).collect()
     }
 
     async fn count_here(&self, CountSubscribers { kind, pattern, names }: &CountSubscribers) -> SubscriberCounts {
@@ -130,7 +130,7 @@ impl PubSub for Broker {
             };
             let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(0) as u32;
             let (request, mut members) = (CountSubscribers { kind, pattern, names }, self.other_members());
-            members.retain(|member| self.peers.up().is_up(*member));
+            members.retain(|member| self.peers.up().is_up(*member) || self.peers.guests().contains(*member));
             let replies =
                 join_all(members.into_iter().map(|member| self.peers.send(member, &request, CENSUS_TIMEOUT))).await;
             let (here, mut total) = (self.count_here(&request).await, BTreeMap::new());

@@ -1,5 +1,7 @@
 //! Validates the requests of `quorate backup`, and passes them to the parts of the node that serve them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::dynamo::repair::Required;
@@ -7,21 +9,21 @@ use crate::kv::Error;
 use crate::kv::admin::backups::{BackupAdmin, PagesDocument, PagesOutcome, PartDocument};
 use crate::kv::admin::{SnapshotBegun, SnapshotRequest};
 use crate::kv::transaction::not_linearizable_error;
-use crate::node::Node;
+use crate::node::NodeServices;
 use crate::node::buckets::locks;
 use crate::platform::env::BoxFuture;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, Wall};
 
-pub(crate) struct BackupRequests(pub(crate) Node);
+pub(crate) struct BackupRequests(pub(crate) Arc<NodeServices>);
 
 impl BackupAdmin for BackupRequests {
     fn begin(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
-        self.0.inner.snapshots.begin(request, Required::Majority)
+        self.0.snapshots.begin(request, Required::Majority)
     }
 
     fn part<'a>(&'a self, id: &'a str, member: &'a str) -> BoxFuture<'a, Result<PartDocument, Error>> {
-        Box::pin(self.0.inner.state.backups.part(id, member))
+        Box::pin(self.0.state.backups.part(id, member))
     }
 
     fn read<'a>(
@@ -30,16 +32,16 @@ impl BackupAdmin for BackupRequests {
         offset: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
-        Box::pin(self.0.inner.state.backups.read(file, offset, length))
+        Box::pin(self.0.state.backups.read(file, offset, length))
     }
 
     fn record_completion(&self, began: Wall) -> BoxFuture<'_, ()> {
         // A time in the future would silence the alert.
-        Box::pin(self.0.inner.state.backups.record_completion(began.min(self.0.inner.state.env.clock.wall())))
+        Box::pin(self.0.state.backups.record_completion(began.min(self.0.state.env.clock.wall())))
     }
 
     fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>> {
-        let services = &self.0.inner;
+        let services = &self.0;
         let node = &services.state;
         Box::pin(async move {
             node.ensure_serving()?;

@@ -22,14 +22,14 @@ impl RegionCut {
     pub fn new<'a>(nodes: impl IntoIterator<Item = &'a Node>, region: &str) -> Result<Self, Error> {
         let mut cut = Self { links: Vec::new() };
         for node in nodes {
-            if node.inner.state.fault_injection.is_none() {
+            if node.services().state.fault_injection.is_none() {
                 return Err(Error::refused(
                     ErrorCode::BadParameter,
                     "a region cut needs nodes built with `link_faults`",
                 ));
             }
-            let layout = node.inner.state.newest_layout()?;
-            let is_inside = layout.region_of(node.inner.state.replica.identity().store()) == Some(region);
+            let layout = node.services().state.newest_layout()?;
+            let is_inside = layout.region_of(node.services().state.replica.identity().store()) == Some(region);
             for peer in layout.members().iter().filter(|member| (member.region == region) != is_inside) {
                 node.set_fault(request(FaultKind::Cut, &peer.name))?;
                 cut.links.push((node.clone(), peer.name.clone()));

@@ -60,13 +60,13 @@ pub(crate) struct FaultInjection {
 
 impl FaultAdmin for Node {
     fn faults_view(&self) -> Result<FaultsView, Error> {
-        let faults = active_faults(&self.inner.state).ok_or_else(no_faults)?;
-        Ok(FaultsView { node: self.inner.state.config.node.name.clone(), faults })
+        let faults = active_faults(&self.services().state).ok_or_else(no_faults)?;
+        Ok(FaultsView { node: self.services().state.config.node.name.clone(), faults })
     }
 
     fn set_fault(&self, request: FaultRequest) -> Result<FaultsView, Error> {
-        let Some(broken) = &self.inner.state.fault_injection else { return Err(no_faults()) };
-        let me = &self.inner.state.config.node.name;
+        let Some(broken) = &self.services().state.fault_injection else { return Err(no_faults()) };
+        let me = &self.services().state.config.node.name;
         let unknown = |name: &str| {
             Error::refused(
                 ErrorCode::NotKnown,
@@ -77,7 +77,7 @@ impl FaultAdmin for Node {
             let done = request.kind == FaultKind::Heal && broken.host.revive(other);
             return if done { self.faults_view() } else { Err(unknown(other)) };
         }
-        let peers = peer_addresses(&self.inner.state, request.peer.as_deref())?;
+        let peers = peer_addresses(&self.services().state, request.peer.as_deref())?;
         let to_error = |what: &str| Error::refused(ErrorCode::BadParameter, format!("{what}, up to {MAX_FAULT_MS}"));
         let ms = request.ms.filter(|ms| ms.unsigned_abs() <= MAX_FAULT_MS);
         let change = |update: &dyn Fn(&mut LinkFault)| {
@@ -116,16 +116,17 @@ impl FaultAdmin for Node {
     }
 
     fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
-        self.inner
+        self.services()
             .state
             .fault_injection
             .as_ref()
-            .map(|_| DiskFaultView { disk: self.inner.state.disk_fault() })
+            .map(|_| DiskFaultView { disk: self.services().state.disk_fault() })
             .ok_or_else(no_faults)
     }
 
     fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
-        let injection = self.inner.state.fault_injection.as_ref().ok_or_else(no_faults)?;
+        let services = self.services();
+        let injection = services.state.fault_injection.as_ref().ok_or_else(no_faults)?;
         let time = match fault {
             DiskFault::Slow { ms: ms @ 1..=MAX_FAULT_MS } => Duration::from_millis(ms),
             DiskFault::Slow { ms } => {
@@ -184,7 +185,7 @@ fn peer_addresses(node: &NodeState, peer: Option<&str>) -> Result<Vec<String>, E
 /// Emulates a distant peer at `address`. Does nothing unless fault injection is enabled.
 #[cfg(feature = "cli")]
 pub(crate) fn emulate_round_trip(node: &Node, address: &str, round_trip: Duration) {
-    if let Some(injection) = &node.inner.state.fault_injection {
+    if let Some(injection) = &node.services().state.fault_injection {
         injection.links.set_round_trip(address, round_trip);
     }
 }

@@ -7,7 +7,7 @@ use super::faults::active_faults;
 use super::labels;
 use super::layout::LayoutOperations;
 use super::workers::scrub_view;
-use crate::dynamo::cluster::{JoinState, LayoutSnapshot, StoresClosed};
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot, MissingMajority};
 use crate::dynamo::peers::{PeerFlags, PeerStatus, UpSet};
 use crate::dynamo::repair::{Transfers, Worker};
 use crate::kv::admin::plans::{awaited_name, quoted};
@@ -25,18 +25,16 @@ use crate::protocol::types::{Bucket, StoreId};
 const SLOW_CHANGE_THRESHOLD: Duration = Duration::from_secs(60);
 /// Time that a peer must be up before conditions that are normal at startup are reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
-/// A tenth of the removed stores that a layout history can hold.
-const MANY_FORMER_MEMBERS: usize = 100_000;
 
 #[derive(Default)]
-struct Warnings(Vec<HealthWarning>);
+pub(super) struct Warnings(Vec<HealthWarning>);
 
 impl Warnings {
-    fn add(&mut self, code: &str, text: impl Into<String>) {
+    pub(super) fn add(&mut self, code: &str, text: impl Into<String>) {
         self.add_with_command(code, text, "");
     }
 
-    fn add_with_command(&mut self, code: &str, text: impl Into<String>, command: &str) {
+    pub(super) fn add_with_command(&mut self, code: &str, text: impl Into<String>, command: &str) {
         self.0.push(HealthWarning { code: code.into(), text: text.into(), command: command.into() });
     }
 }
@@ -74,7 +72,7 @@ impl HealthCheck<'_> {
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
             self.check_layout_changes(&snapshot, &mut list);
             check_redundancy(&snapshot, &mut list);
-            self.check_fleet(&snapshot, &mut list);
+            super::fleet::add_warnings(self.node, &snapshot, &mut list);
         }
         list.0
     }
@@ -91,27 +89,6 @@ impl HealthCheck<'_> {
             let text = "the next node that joins or is replaced rules out a downgrade to 0.5.0 or older; set \
                         node.auto_join = false on every member to prevent that, or cluster.min_format_version = 5 to accept it";
             list.add("join_ends_downgrade", text);
-        }
-    }
-
-    fn check_fleet(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
-        let Some(fleet) = &self.node.fleet else { return };
-        match fleet.check_stores(|_| true) {
-            Ok(()) => {}
-            Err(closed @ StoresClosed::DataLost) => {
-                list.add_with_command("data_lost", closed.to_string(), "quorate layout accept-data-loss");
-            }
-            Err(closed @ StoresClosed::Fenced(_)) => {
-                list.add_with_command("no_majority_contact", closed.to_string(), "quorate members");
-            }
-        }
-        let former = snapshot.chain.removed_stores().len();
-        if former >= MANY_FORMER_MEMBERS {
-            let text = format!(
-                "this fleet remembers {former} former members, and cannot work with more than a million; replace it \
-                 with a fleet of another cluster.name"
-            );
-            list.add("many_former_members", text);
         }
     }
 
@@ -135,10 +112,10 @@ impl HealthCheck<'_> {
             }
             let joins = snapshot.chain.live()[0].member_by_store(store).is_none();
             let name = &member.name;
-            let (advice, command) = if !snapshot.reaches_majority(&up) {
-                ("start it, or check the network", "quorate members".to_owned())
-            } else if self.node.fleet.is_some() {
+            let (advice, command) = if self.node.fleet.is_some() {
                 ("the fleet removes it once that is safe or it is gone", "quorate members".to_owned())
+            } else if !snapshot.reaches_majority(&up) {
+                ("start it, or check the network", "quorate members".to_owned())
             } else if joins {
                 ("if it will not come back, abort the change", "quorate layout abort".to_owned())
             } else {
@@ -223,7 +200,10 @@ impl HealthCheck<'_> {
         let broken = self.node.auto_layout().map(|auto_layout| auto_layout.broken_links()).unwrap_or_default();
         for Member { name, store, .. } in newest.members().iter().filter(|it| newest.awaits_partitions(it.store)) {
             let mut command = "quorate members".to_owned();
-            let next = if *store != snapshot.me && !up.is_up(*store) {
+            let is_down = *store != snapshot.me && !up.is_up(*store);
+            let next = if is_down && self.node.fleet.is_some() {
+                "it is down; the fleet removes it".to_owned()
+            } else if is_down {
                 command = format!("quorate layout skip {}", quoted(name));
                 "it is down; start it, or skip it if it is permanently lost, because snapshots and tombstone GC wait for it".to_owned()
             } else if let Some((from, to)) = broken.iter().find(|(from, to)| from == store || to == store) {
@@ -252,6 +232,9 @@ impl HealthCheck<'_> {
                 members.filter(|member| filter(&member.store)).map(|member| member.name.as_str()).collect();
             names.join(", ")
         };
+        if let Some(missing) = MissingMajority::find(snapshot, &up).filter(|_| self.node.fleet.is_some()) {
+            return list.add_with_command("no_majority", missing.to_string(), "quorate members");
+        }
         let deciders = snapshot.chain.voters();
         let stores = || deciders.iter().map(|(_, store)| store);
         let decide = stores().filter(|store| is_up(store)).count();
@@ -337,7 +320,7 @@ impl HealthCheck<'_> {
             let text = if health.disk_space().is_memory() {
                 format!(
                     "the in-memory store of {} MiB is full, so this node accepts deletes but no new values; delete \
-                     data or raise node.memory",
+                     data, add members or raise node.memory",
                     mib(space.total)
                 )
             } else {

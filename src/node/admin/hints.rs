@@ -11,12 +11,14 @@ use crate::protocol::types::{StoreId, Wall};
 
 impl HintAdmin for Node {
     fn hints_view(&self) -> HintsView {
-        let (stats, metrics) = (self.inner.state.replica.hints(), &self.inner.state.metrics.hints);
-        let working = self.hints().map(|hints| hints.now()).unwrap_or_default();
+        let node = &self.services().state;
+        let stats = node.replica.hints();
+        let metrics = &node.metrics.hints;
+        let working = node.workers.get().map(|workers| workers.hints.now()).unwrap_or_default();
         let target = |(store, waiting): (StoreId, crate::dynamo::replica::TargetHintStats)| {
             let replaying = working.get(&store).cloned().unwrap_or_default();
             HintTarget {
-                node: self.inner.state.layout_manager.name(store),
+                node: self.services().state.layout_manager.name(store),
                 store: store.to_string(),
                 keys: waiting.keys,
                 bytes: waiting.bytes,
@@ -30,7 +32,7 @@ impl HintAdmin for Node {
         let targets = stats.targets();
         let sum = |select: fn(&crate::dynamo::replica::TargetHintStats) -> u64| targets.values().map(select).sum();
         HintsView {
-            node: self.inner.state.config.node.name.clone(),
+            node: self.services().state.config.node.name.clone(),
             keys: sum(|waiting| waiting.keys),
             bytes: sum(|waiting| waiting.bytes),
             owed: sum(|waiting| waiting.owed),
@@ -45,20 +47,24 @@ impl HintAdmin for Node {
     }
 
     fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
-        let until = until.unwrap_or_else(|| self.inner.state.env.clock.wall());
+        let until = until.unwrap_or_else(|| self.services().state.env.clock.wall());
         Box::pin(async move {
-            let left =
-                crate::dynamo::repair::wait_for_hints(&self.inner.state.env, &self.inner.state.replica, until, timeout)
-                    .await;
+            let left = crate::dynamo::repair::wait_for_hints(
+                &self.services().state.env,
+                &self.services().state.replica,
+                until,
+                timeout,
+            )
+            .await;
             HintsWaited {
-                node: self.inner.state.config.node.name.clone(),
+                node: self.services().state.config.node.name.clone(),
                 until,
                 done: left.is_empty(),
                 left: left
                     .into_iter()
-                    .map(|(store, keys)| HintsLeft { node: self.inner.state.layout_manager.name(store), keys })
+                    .map(|(store, keys)| HintsLeft { node: self.services().state.layout_manager.name(store), keys })
                     .collect(),
-                dropped: self.inner.state.metrics.hints.dropped(HintDropReason::TooOld).get(),
+                dropped: self.services().state.metrics.hints.dropped(HintDropReason::TooOld).get(),
             }
         })
     }

@@ -173,35 +173,35 @@ impl LayoutAdminState {
 
 impl LayoutAdmin for Node {
     fn layout(&self) -> LayoutView {
-        self.inner.layouts.layout()
+        self.services().layouts.layout()
     }
 
     fn plan(&self, request: PlanRequest) -> BoxFuture<'_, Result<PlanView, Error>> {
-        Box::pin(self.inner.layouts.plan(request))
+        self.with_services(move |services| Box::pin(services.layouts.plan(request)))
     }
 
     fn commit(&self, plan: String, request: CommitRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(self.inner.layouts.commit(plan, request))
+        self.with_services(move |services| Box::pin(services.layouts.commit(plan, request)))
     }
 
     fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(self.inner.layouts.skip(request))
+        self.with_services(move |services| Box::pin(services.layouts.skip(request)))
     }
 
     fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(self.inner.layouts.abort(request))
+        self.with_services(move |services| Box::pin(services.layouts.abort(request)))
     }
 
     fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(self.inner.layouts.append_forced(request))
+        self.with_services(move |services| Box::pin(services.layouts.append_forced(request)))
     }
 
     fn accept_loss(&self) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(self.inner.layouts.accept_loss())
+        self.with_services(move |services| Box::pin(services.layouts.accept_loss()))
     }
 
     fn operation(&self, id: &str) -> Result<OperationView, Error> {
-        self.inner.layouts.operation(id)
+        self.services().layouts.operation(id)
     }
 }
 
@@ -264,8 +264,12 @@ impl LayoutOperations {
     pub(crate) async fn accept_loss(&self) -> Result<LayoutChangeStarted, Error> {
         let fleet = self.node.fleet.as_ref().ok_or_else(not_a_fleet_error)?;
         self.serving_layouts()?;
+        super::fleet::check_loss_is_acceptable(&self.node, fleet).await?;
         match fleet.accept_loss().await {
-            Ok(layout) => Ok(change_started(&layout)),
+            Ok(layout) => {
+                super::fleet::wait_until_complete(&self.node, layout.version()).await;
+                Ok(change_started(&layout))
+            }
             Err(reason @ ProposeError::NotServing) => Err(Error::refused(ErrorCode::NotServing, reason.to_string())),
             Err(reason) => Err(Error::new(ErrorCode::Undecided, Outcome::Unknown, reason.to_string())),
         }

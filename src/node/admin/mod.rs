@@ -4,6 +4,7 @@
 pub(super) mod backups;
 pub(crate) mod diagnostics;
 pub(super) mod faults;
+mod fleet;
 mod health;
 mod hints;
 mod labels;

@@ -52,11 +52,11 @@ impl RepairOperation {
 
 impl RepairAdmin for Node {
     fn begin_repair(&self, request: RepairRequest) -> Result<RepairBegun, Error> {
-        self.inner.repairs.begin(request)
+        self.services().repairs.begin(request)
     }
 
     fn repair_operation(&self, id: &str) -> Result<OperationView, Error> {
-        self.inner.repairs.operation(id)
+        self.services().repairs.operation(id)
     }
 }
 

@@ -108,19 +108,19 @@ fn view(manifest: &Manifest, holders: &BTreeSet<String>) -> SnapshotView {
 
 impl SnapshotAdmin for Node {
     fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
-        self.inner.snapshots.begin(request, Required::All)
+        self.services().snapshots.begin(request, Required::All)
     }
 
     fn snapshot_operation(&self, id: &str) -> Result<OperationView, Error> {
-        self.inner.snapshots.operation(id)
+        self.services().snapshots.operation(id)
     }
 
     fn snapshots(&self) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
-        Box::pin(self.inner.snapshots.list())
+        self.with_services(move |services| Box::pin(services.snapshots.list()))
     }
 
     fn remove_snapshot(&self, name: String) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
-        Box::pin(self.inner.snapshots.remove(name))
+        self.with_services(move |services| Box::pin(services.snapshots.remove(name)))
     }
 }
 
@@ -138,6 +138,10 @@ impl SnapshotOperations {
     /// Starts a snapshot in the background.
     pub(crate) fn begin(&self, request: SnapshotRequest, required: Required) -> Result<SnapshotBegun, Error> {
         let node = &self.node;
+        if node.fleet.is_some() {
+            let detail = "a fleet keeps its data only in memory, so it has no snapshots or backups; save each bucket with `quorate export`";
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
         let snapshots = self.snapshot_runner()?;
         // The name becomes a directory name, so avoid colons.
         let now = || date::rfc3339(node.env.clock.wall()).replace(':', "-");

@@ -9,9 +9,10 @@ use crate::protocol::types::StoreId;
 
 impl TombstoneAdmin for Node {
     fn tombstones_view(&self) -> TombstonesView {
-        let metrics = &self.inner.state.metrics.collect;
-        let node = self.inner.state.config.node.name.clone();
-        let Some(reaper) = self.inner.state.workers.get().map(|workers| &workers.reaper) else {
+        let metrics = &self.services().state.metrics.collect;
+        let node = self.services().state.config.node.name.clone();
+        let services = self.services();
+        let Some(reaper) = services.state.workers.get().map(|workers| &workers.reaper) else {
             return TombstonesView { node, ..TombstonesView::default() };
         };
         let waits = reaper.backlog();
@@ -20,7 +21,7 @@ impl TombstoneAdmin for Node {
         for one in waits.values() {
             let Some(held_up) = &one.held_up else { continue };
             let holder = holders.entry(held_up.by).or_insert_with(|| GcBlocker {
-                node: self.inner.state.layout_manager.name(held_up.by),
+                node: self.services().state.layout_manager.name(held_up.by),
                 store: held_up.by.to_string(),
                 why: held_up.why.clone(),
                 ..GcBlocker::default()

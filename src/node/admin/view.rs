@@ -27,55 +27,55 @@ use crate::protocol::types::{ObjectId, StoreId};
 
 impl NodeView for Node {
     fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        self.inner.state.inspector.owners(id)
+        self.services().state.inspector.owners(id)
     }
 
     fn status(&self) -> Status {
-        let layout = self.inner.state.layout_manager.newest();
-        let members = layout.as_ref().map_or_else(Vec::new, |layout| self.inner.state.inspector.members(layout));
-        let attention = health_warnings(&self.inner, layout.as_ref());
+        let layout = self.services().state.layout_manager.newest();
+        let members = layout.as_ref().map_or_else(Vec::new, |layout| self.services().state.inspector.members(layout));
+        let attention = health_warnings(&self.services(), layout.as_ref());
         let hinted = |(store, waiting): (StoreId, TargetHintStats)| HintsLeft {
-            node: self.inner.state.layout_manager.name(store),
+            node: self.services().state.layout_manager.name(store),
             keys: waiting.keys,
         };
-        let health = match self.inner.state.join_state() {
-            _ if self.inner.state.is_draining() => "not_serving",
+        let health = match self.services().state.join_state() {
+            _ if self.services().state.is_draining() => "not_serving",
             JoinState::Serving if attention.is_empty() => "ok",
             JoinState::Serving => "degraded",
             _ => "not_serving",
         };
         Status {
-            node: self.inner.state.config.node.name.clone(),
+            node: self.services().state.config.node.name.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: layout.as_ref().map(|layout| layout.cluster().to_string()),
             layout: layout.as_ref().map_or(0, |layout| layout.version()),
-            change: self.inner.layouts.last_change(),
+            change: self.services().layouts.last_change(),
             health: health.into(),
             members,
             attention,
-            hints: self.inner.state.replica.hints().targets().into_iter().map(hinted).collect(),
+            hints: self.services().state.replica.hints().targets().into_iter().map(hinted).collect(),
         }
     }
 
     fn ring(&self) -> RingView {
-        self.inner.state.inspector.ring()
+        self.services().state.inspector.ring()
     }
 
     fn ready(&self) -> Result<(), String> {
-        self.inner.readiness.check()
+        self.services().readiness.check()
     }
 
     fn strictly_ready(&self) -> Result<(), String> {
-        self.inner.readiness.check_strictly()
+        self.services().readiness.check_strictly()
     }
 
     fn readiness_gaps(&self) -> Vec<String> {
-        self.inner.readiness.gaps()
+        self.services().readiness.gaps()
     }
 
     fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {
-        let metrics = &self.inner.state.metrics;
-        self.inner
+        let metrics = &self.services().state.metrics;
+        self.services()
             .state
             .coordinator
             .reject_if_overloaded(writes)
@@ -83,35 +83,39 @@ impl NodeView for Node {
     }
 
     fn regions_view(&self) -> RegionsView {
-        summarize_regions(&self.inner.state)
+        summarize_regions(&self.services().state)
     }
 
     fn region_of(&self, name: &str) -> Option<String> {
-        self.inner.state.inspector.region_of(name)
+        self.services().state.inspector.region_of(name)
     }
 
     fn admin_addresses(&self) -> std::collections::BTreeMap<String, String> {
-        self.inner.state.inspector.admin_addresses()
+        self.services().state.inspector.admin_addresses()
     }
 
     fn degraded_members(&self) -> Vec<DegradedMember> {
-        let members = self.inner.state.inspector.degraded_members().into_iter();
+        let members = self.services().state.inspector.degraded_members().into_iter();
         members.map(|(name, cause)| DegradedMember { name, cause: cause.as_str().into() }).collect()
     }
 
     fn staleness_view(&self) -> StalenessView {
-        summarize_staleness(&self.inner.state)
+        summarize_staleness(&self.services().state)
     }
 
     fn nodes_view(&self, timeout: Duration) -> BoxFuture<'_, NodesView> {
-        Box::pin(self.inner.state.inspector.collect_reports(|| report_of(&self.inner), timeout))
+        self.with_services(move |services| {
+            Box::pin(services.state.inspector.collect_reports(|| report_of(services), timeout))
+        })
     }
 
     fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
-        observe(&self.inner.state, describe::on_key("replicas", Effect::Read, &id), None, false, move |_| {
-            Box::pin(async move {
-                self.inner.state.ensure_serving()?;
-                self.inner.state.inspector.replicas(id, timeout).await
+        self.with_services(move |services| {
+            observe(&services.state, describe::on_key("replicas", Effect::Read, &id), None, false, move |_| {
+                Box::pin(async move {
+                    services.state.ensure_serving()?;
+                    services.state.inspector.replicas(id, timeout).await
+                })
             })
         })
     }
@@ -125,11 +129,11 @@ impl NodeView for Node {
     }
 
     fn security(&self) -> Arc<Security> {
-        Arc::clone(&self.inner.state.security)
+        Arc::clone(&self.services().state.security)
     }
 
     fn metrics_text(&self) -> String {
-        metrics::text(&self.inner.state)
+        metrics::text(&self.services().state)
     }
 }
 

@@ -10,20 +10,28 @@ use crate::node::state::NodeState;
 
 impl WorkerAdmin for Node {
     fn workers_view(&self) -> WorkersView {
-        let workers = self.inner.state.worker_registry.all().iter().map(view).collect();
-        WorkersView { node: self.inner.state.config.node.name.clone(), workers, scrub: scrub_view(&self.inner.state) }
+        let workers = self.services().state.worker_registry.all().iter().map(view).collect();
+        WorkersView {
+            node: self.services().state.config.node.name.clone(),
+            workers,
+            scrub: scrub_view(&self.services().state),
+        }
     }
 
     fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
-        let worker =
-            self.inner.state.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
+        let worker = self
+            .services()
+            .state
+            .worker_registry
+            .named(name)
+            .ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
         info!(worker = name, told = command.as_str(), "received a worker control command");
         match command {
             WorkerCommand::Pause => worker.pause(),
             WorkerCommand::Resume => worker.resume(),
             WorkerCommand::Run => worker.run(),
         }
-        self.inner.state.publish_heartbeat_flags();
+        self.services().state.publish_heartbeat_flags();
         Ok(view(&worker))
     }
 }

@@ -18,61 +18,61 @@ use crate::protocol::types::Bucket;
 
 impl BucketAdmin for Node {
     fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
-        self.inner.catalog.bucket_values(bucket)
+        self.services().catalog.bucket_values(bucket)
     }
 
     fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
-        guard_rails::of(&self.inner.state, bucket)
+        guard_rails::of(&self.services().state, bucket)
     }
 
     fn group_by(&self, bucket: &Bucket) -> Option<char> {
-        self.inner.catalog.group_by(bucket)
+        self.services().catalog.group_by(bucket)
     }
 
     fn is_linearizable(&self, bucket: &Bucket) -> bool {
-        self.inner.catalog.is_linearizable(bucket)
+        self.services().catalog.is_linearizable(bucket)
     }
 
     fn has_change_feed(&self, bucket: &Bucket) -> bool {
-        self.inner.state.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
+        self.services().state.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
     }
 
     fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
-        self.inner.catalog.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
+        self.services().catalog.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
     }
 
     fn placement(&self, bucket: &Bucket) -> Option<Placement> {
         Some(Placement::new(
-            &self.inner.state.layout_manager.snapshot()?.chain,
+            &self.services().state.layout_manager.snapshot()?.chain,
             bucket,
-            &self.inner.catalog.rules_of(bucket),
+            &self.services().catalog.rules_of(bucket),
         ))
     }
 
     fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
-        let cache = self.inner.state.cache.bucket(bucket)?;
+        let cache = self.services().state.cache.bucket(bucket)?;
         (cache.source != Source::Unknown).then(|| CacheView::from(&cache.settings))
     }
 
     fn backing_bucket(&self, bucket: &Bucket) -> Option<Bucket> {
-        self.inner.state.cache.bucket(bucket)?.backing().cloned()
+        self.services().state.cache.bucket(bucket)?.backing().cloned()
     }
 
     fn load_timeout(&self, bucket: &Bucket) -> Option<Duration> {
-        let cache = self.inner.state.cache.bucket(bucket)?;
+        let cache = self.services().state.cache.bucket(bucket)?;
         matches!(cache.source, Source::Origin(_) | Source::Backing(_)).then(|| cache.load_timeout())
     }
 
     fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error> {
-        self.inner.catalog.bucket_view(bucket)
+        self.services().catalog.bucket_view(bucket)
     }
 
     fn buckets(&self) -> Result<Buckets, Error> {
-        self.inner.catalog.configured()
+        self.services().catalog.configured()
     }
 
     fn all_buckets(&self, timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
-        Box::pin(self.inner.catalog.all(timeout))
+        self.with_services(move |services| Box::pin(services.catalog.all(timeout)))
     }
 
     fn set_bucket(
@@ -82,7 +82,9 @@ impl BucketAdmin for Node {
         guard: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(BucketView, bool), Error>> {
-        Box::pin(self.inner.bucket_changes.apply_settings(bucket, spec, guard, timeout))
+        self.with_services(move |services| {
+            Box::pin(services.bucket_changes.apply_settings(bucket, spec, guard, timeout))
+        })
     }
 
     fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>> {
@@ -105,7 +107,9 @@ impl BucketAdmin for Node {
         guard: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        Box::pin(purge::run(&self.inner.bucket_changes, bucket, options, guard, timeout))
+        self.with_services(move |services| {
+            Box::pin(purge::run(&services.bucket_changes, bucket, options, guard, timeout))
+        })
     }
 
     fn wait_for_settings<'a>(
@@ -113,7 +117,12 @@ impl BucketAdmin for Node {
         bucket: &'a Bucket,
         timeout: Duration,
     ) -> Option<BoxFuture<'a, Result<(), Error>>> {
-        confirmation::wait(&self.inner.state, bucket, timeout)
+        let services = self.services();
+        drop(confirmation::wait(&services.state, bucket, timeout)?);
+        Some(Box::pin(async move {
+            let Some(wait) = confirmation::wait(&services.state, bucket, timeout) else { return Ok(()) };
+            wait.await
+        }))
     }
 
     fn stranded_keys(
@@ -122,11 +131,11 @@ impl BucketAdmin for Node {
         cursor: Option<ListCursor>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<PageDocument, Error>> {
-        Box::pin(stranded::list(&self.inner.state, bucket, cursor, timeout))
+        self.with_services(move |services| Box::pin(stranded::list(&services.state, bucket, cursor, timeout)))
     }
 
     fn discard_stranded_keys(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(stranded::discard(&self.inner.state, bucket, timeout))
+        self.with_services(move |services| Box::pin(stranded::discard(&services.state, bucket, timeout)))
     }
 
     fn delete_bucket(
@@ -140,10 +149,10 @@ impl BucketAdmin for Node {
 }
 
 pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDefaults, Error> {
-    node.inner.state.ensure_serving()?;
-    let kind = node.inner.state.newest_layout()?.settings(bucket).kind();
+    node.services().state.ensure_serving()?;
+    let kind = node.services().state.newest_layout()?.settings(bucket).kind();
     let load_timeout = node.load_timeout(bucket).unwrap_or_default();
-    let rules = node.inner.catalog.rules_of(bucket);
+    let rules = node.services().catalog.rules_of(bucket);
     let defaults = BucketDefaults::new(&rules, Some(kind), load_timeout)
         .with_negative_ttl(node.cache_view(bucket).as_ref(), rules.ttl);
     Ok(BucketDefaults { max_clock_drift: node.lock_clock_drift(bucket), ..defaults })
@@ -165,5 +174,5 @@ pub(crate) async fn ensure_settings(node: &Node, bucket: &Bucket, named: &serde_
     let write = |settings, guard| async move {
         node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
     };
-    ensure(&node.inner.state.env, named, read, write).await
+    ensure(&node.services().state.env, named, read, write).await
 }

@@ -145,8 +145,8 @@ fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> 
         });
     }
     members.sort_by(|one, other| one.node.cmp(&other.node));
-    let level = node.inner.catalog.rules_of(&index.bucket).r;
-    let ready = IndexRead::is_possible(&node.inner.state.coordinator, &index.bucket, level, &built);
+    let level = node.services().catalog.rules_of(&index.bucket).r;
+    let ready = IndexRead::is_possible(&node.services().state.coordinator, &index.bucket, level, &built);
     IndexStatus { name: index.name.clone(), fields: index.spec.fields.clone(), scope: index.spec.scope, ready, members }
 }
 
@@ -156,7 +156,7 @@ async fn propose(
     deadline: Mono,
     make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
 ) -> Result<bool, Error> {
-    let changes = &node.inner.bucket_changes;
+    let changes = &node.services().bucket_changes;
     // The layout must be current, or `make` could find that nothing needs to change.
     let timeout = deadline.since(changes.node.env.clock.now());
     changes.node.buckets.read_from_majority(timeout).await.map_err(|error| settings_error(&error))?;
@@ -184,7 +184,7 @@ impl IndexKv for Node {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
-            let node = &self.inner.state;
+            let node = &self.services().state;
             node.ensure_serving()?;
             let deadline = node.env.clock.now() + timeout;
             if node.newest_layout()?.index(&bucket, &name).is_some() {
@@ -207,7 +207,7 @@ impl IndexKv for Node {
 
     fn indexes(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<Vec<IndexStatus>, Error>> {
         Box::pin(async move {
-            let node = &self.inner.state;
+            let node = &self.services().state;
             node.ensure_serving()?;
             let reports = survey(node, &bucket, timeout).await?;
             let layout = node.newest_layout()?;
@@ -217,7 +217,7 @@ impl IndexKv for Node {
 
     fn drop_index(&self, bucket: Bucket, name: String, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let node = &self.inner.state;
+            let node = &self.services().state;
             node.ensure_serving()?;
             let deadline = node.env.clock.now() + timeout;
             if node.newest_layout()?.index(&bucket, &name).is_none() {

@@ -8,20 +8,20 @@ use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 impl Availability for Node {
     fn is_draining(&self) -> bool {
-        self.inner.state.is_draining()
+        self.services().state.is_draining()
     }
 
     fn store(&self) -> StoreId {
-        self.inner.state.replica.identity().store()
+        self.services().state.replica.identity().store()
     }
 
     fn is_up(&self, store: StoreId) -> bool {
-        self.inner.state.peers.up().is_up(store)
+        self.services().state.peers.up().is_up(store)
     }
 
     fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
-        let Some(snapshot) = self.inner.state.layout_manager.snapshot() else { return false };
-        let (layout, up) = (snapshot.view().read_layout(), self.inner.state.peers.up());
+        let Some(snapshot) = self.services().state.layout_manager.snapshot() else { return false };
+        let (layout, up) = (snapshot.view().read_layout(), self.services().state.peers.up());
         let members_up = layout.members().iter().filter(|member| up.is_up(member.store)).count();
         if members_up == layout.members().len() || level == Level::Any {
             return true;

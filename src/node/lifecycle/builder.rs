@@ -132,6 +132,13 @@ impl Builder {
         self
     }
 
+    /// Sets the cluster's name, which must be the same on every node. Fleets with different names never merge.
+    #[must_use]
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
+        self.config.cluster.name = name.into();
+        self
+    }
+
     /// Sets the node's name, which must be unique in the cluster.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
@@ -239,6 +246,14 @@ impl Builder {
         let tls = &mut self.options.tls;
         (tls.cert_file, tls.key_file, tls.ca_file) =
             (Some(cert_file.into()), Some(key_file.into()), Some(ca_file.into()));
+        self
+    }
+
+    /// Verifies the certificates of peers against this name instead of their addresses, so that all nodes can share one.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls_peer_name(mut self, name: impl Into<String>) -> Self {
+        self.options.tls.peer_name = Some(name.into());
         self
     }
 
@@ -462,10 +477,7 @@ impl Builder {
             fault_injection,
             fleet_memory: FleetMemory::default(),
         })?;
-        if is_fleet {
-            rejoin::supervise(&node, stores);
-        }
-        Ok(node)
+        Ok(if is_fleet { rejoin::supervise(&node, stores) } else { node })
     }
 }
 

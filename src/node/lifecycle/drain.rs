@@ -23,13 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl DrainAdmin for Node {
     fn drain_view(&self) -> DrainView {
-        let node = &self.inner.state;
+        let node = &self.services().state;
         // Read this before the hints, so that a write finishing in between appears in one of the two.
         let under_way = node.coordinator.in_flight() as u64;
         let up = node.peers.up();
         let waiting = node.replica.hints().targets().into_iter().filter(|(store, _)| up.is_up(*store));
         let hints: Vec<HintsLeft> = waiting
-            .map(|(store, waiting)| HintsLeft { node: self.inner.state.layout_manager.name(store), keys: waiting.keys })
+            .map(|(store, waiting)| HintsLeft {
+                node: self.services().state.layout_manager.name(store),
+                keys: waiting.keys,
+            })
             .collect();
         // After two heartbeats, every reachable peer knows about the drain.
         let announced_at = Mono(node.draining_since.load(Ordering::Acquire)) + HEARTBEAT_EVERY * 2;
@@ -43,7 +46,7 @@ impl DrainAdmin for Node {
         let risks = node
             .layout_manager
             .snapshot()
-            .map(|snapshot| list_stop_risks(node, &self.inner.catalog, &snapshot))
+            .map(|snapshot| list_stop_risks(node, &self.services().catalog, &snapshot))
             .unwrap_or_default();
         DrainView { node: node.config.node.name.clone(), state: state.into(), under_way, hints, risks }
     }
@@ -52,8 +55,8 @@ impl DrainAdmin for Node {
         if drains {
             self.drain();
         } else {
-            self.inner.state.draining.store(false, Ordering::Release);
-            self.inner.state.publish_heartbeat_flags();
+            self.services().state.draining.store(false, Ordering::Release);
+            self.services().state.publish_heartbeat_flags();
         }
         self.drain_view()
     }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::drain;
-use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
+use crate::features::cache::finish_handoff;
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::{NodeState, not_in_cluster_error};
@@ -28,6 +29,10 @@ const GATHER_TIME: Duration = Duration::from_millis(200);
 const ADMISSION_TIME: Duration = Duration::from_secs(5);
 /// Time in which a listed instance must ask to join, if no member stays.
 const DISCOVERY_TIME: Duration = Duration::from_secs(2);
+/// Time in which the members learn that an instance has withdrawn its join request, or it learns of its admission.
+const WITHDRAWAL_TIME: Duration = Duration::from_millis(1500);
+/// Time without a majority after which a stopping member no longer waits for a cut to heal.
+const EVACUATE_AFTER: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the proposal that drops this node. Any member proposes the same a little later.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,44 +60,58 @@ pub(crate) async fn leave(services: &NodeServices) -> Result<(), Error> {
 }
 
 /// Leaves a fleet before a shutdown. It waits out obstacles, because a fleet removes and admits members by itself.
-pub(super) async fn leave_fleet(services: &NodeServices, timeout: Duration) -> Result<(), StorageError> {
-    let env = &services.state.env;
+pub(super) async fn leave_fleet(services: &NodeServices, fleet: &Fleet, timeout: Duration) -> Result<(), StorageError> {
+    let node = &*services.state;
+    let began = node.env.clock.now();
     let mut obstacle = None;
     let leaving = async {
         let mut departure = Departure::begin(services).await;
-        loop {
-            match departure.advance().await {
-                Progress::Waiting => {
-                    obstacle = None;
-                    env.clock.sleep(POLL_INTERVAL).await;
-                }
-                Progress::Left => return info!("this node has handed over its data and left the fleet"),
-                Progress::Pointless(error) => {
-                    // The others must still see that this node does not stay.
-                    departure.is_final = true;
-                    if services.state.layout_manager.snapshot().is_some() {
-                        warn!(why = error.detail, "stopping without handing over this node's data");
-                    }
-                    return;
-                }
-                Progress::Blocked(error) => {
-                    if obstacle.is_none() {
-                        warn!(why = error.detail, "cannot hand over this node's data yet");
-                    }
-                    obstacle = Some(error.detail);
-                    env.clock.sleep(RETRY_DELAY).await;
-                }
-            }
+        // Whatever the result, the others must see that this node does not stay.
+        departure.is_final = true;
+        tokio::select! {
+            biased;
+            () = departure.persist(&mut obstacle) => return true,
+            () = until_evacuation_is_due(node, fleet, began + timeout / 3 * 2) => {}
         }
+        obstacle =
+            Some("a cut keeps the layout from changing, and no member of this region has taken all of the data".into());
+        evacuate(node, fleet).await
     };
-    let result = env.timeout(timeout, leaving).await;
-    result.map_err(|_| {
-        let cause =
-            obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
-        StorageError::Io(format!(
-            "this node did not hand over its data within {timeout:?}, so the fleet treats its stop as a crash: {cause}"
-        ))
-    })
+    if matches!(node.env.timeout(timeout, leaving).await, Ok(true)) {
+        let _timed_out =
+            node.env.timeout((began + timeout).since(node.env.clock.now()), finish_handoff(&node.cache)).await;
+        return Ok(());
+    }
+    let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
+    Err(StorageError::Io(format!(
+        "this node did not hand over its data within {timeout:?}, so the fleet treats its stop as a crash: {cause}"
+    )))
+}
+
+/// Returns once a cut blocks the leave, and either the region can take all data or `last_chance` has come.
+async fn until_evacuation_is_due(node: &NodeState, fleet: &Fleet, last_chance: Mono) {
+    loop {
+        node.env.clock.sleep(RETRY_DELAY).await;
+        let Some(plan) = Evacuation::plan(fleet).filter(|_| fleet.own_report().is_cut_off) else { continue };
+        if node.env.clock.now() >= last_chance || fleet.time_without_majority() >= EVACUATE_AFTER && plan.is_complete()
+        {
+            return;
+        }
+    }
+}
+
+/// Copies this node's data to the replicas in its region, and returns whether they have all of it.
+async fn evacuate(node: &NodeState, fleet: &Fleet) -> bool {
+    info!("a cut keeps this node from leaving; copying its data to the members of its region");
+    node.peers.stop_serving();
+    loop {
+        node.env.clock.sleep(POLL_INTERVAL).await;
+        if node.coordinator.in_flight() == 0 && node.layout_manager.in_flight().count() == 0 {
+            break;
+        }
+    }
+    let Some(plan) = Evacuation::plan(fleet) else { return false };
+    plan.run().await
 }
 
 /// Guard of a node that refuses client requests, but still coordinates the writes that its peers forward.
@@ -118,11 +137,40 @@ impl<'a> Departure<'a> {
         this
     }
 
+    /// Advances until this node has left or need not. `obstacle` has the last reason that it could not.
+    async fn persist(&mut self, obstacle: &mut Option<String>) {
+        loop {
+            match self.advance().await {
+                Progress::Waiting => {
+                    *obstacle = None;
+                    self.node.env.clock.sleep(POLL_INTERVAL).await;
+                }
+                Progress::Left => return info!("this node has handed over its data and left the fleet"),
+                Progress::Pointless(error) => {
+                    if self.node.layout_manager.snapshot().is_some_and(|snapshot| !snapshot.is_guest()) {
+                        warn!(why = error.detail, "stopping without handing over this node's data");
+                    }
+                    return;
+                }
+                Progress::Blocked(error) => {
+                    if obstacle.is_none() {
+                        warn!(why = error.detail, "cannot hand over this node's data yet");
+                    }
+                    *obstacle = Some(error.detail);
+                    self.node.env.clock.sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
     async fn advance(&mut self) -> Progress {
         let node = self.node;
         let join_state = node.join_state();
-        let Some(snapshot) = node.layout_manager.snapshot() else {
-            return if join_state == JoinState::Starting {
+        let Some(snapshot) = node.layout_manager.snapshot().filter(|snapshot| !snapshot.is_guest()) else {
+            let is_withdrawing = node.fleet.is_some()
+                && node.cluster_service.has_found_cluster()
+                && node.env.clock.now().since(self.began) < WITHDRAWAL_TIME;
+            return if join_state == JoinState::Starting || is_withdrawing {
                 Progress::Waiting
             } else {
                 Progress::Pointless(not_in_cluster_error())
@@ -131,8 +179,9 @@ impl<'a> Departure<'a> {
         // A peer can report the removal before this node has fetched the layout.
         let has_handed_over = snapshot.newest().leaving().any(|member| member.store == snapshot.me);
         if !snapshot.is_member() || has_handed_over && matches!(join_state, JoinState::Refused(_)) {
-            self.is_final = self.staying(&snapshot).is_empty() || self.is_removal_known(&snapshot).await;
-            return if self.is_final { Progress::Left } else { Progress::Waiting };
+            let has_left = self.staying(&snapshot).is_empty() || self.is_removal_known(&snapshot).await;
+            self.is_final |= has_left;
+            return if has_left { Progress::Left } else { Progress::Waiting };
         }
         if let JoinState::Refused(reason) = join_state {
             let detail = format!("this node cannot hand over its data: {reason}");
@@ -190,7 +239,7 @@ impl<'a> Departure<'a> {
             return false;
         };
         let waited = node.env.clock.now().since(self.began);
-        if node.cluster_service.joiners().now().is_empty() {
+        if node.cluster_service.joiners().now().iter().all(|joiner| joiner.by_plan) {
             return staying == 0 && waited < DISCOVERY_TIME && fleet.lists_non_member(snapshot);
         }
         staying == 0 || staying < usize::from(snapshot.newest().spec().default_bucket.n) && waited < ADMISSION_TIME

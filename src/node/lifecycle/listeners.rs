@@ -82,18 +82,20 @@ impl BoundListeners {
 
     /// Serves `node` on the sockets until it shuts down.
     pub(crate) fn serve(self, node: &Node) {
+        let node = &node.until_rejoin();
+        let services = node.services();
         // Another member's admin listener may collect the report, even if this node has no listener.
         let reporting = node.clone();
-        node.inner.state.inspector.serve_reports(move || report_of(&reporting.inner));
+        node.services().state.inspector.serve_reports(move || report_of(&reporting.services()));
         if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }
-        let spare = node.inner.state.fleet.as_ref().and_then(|_| {
+        let spare = node.services().state.fleet.as_ref().and_then(|_| {
             self.try_clone().inspect_err(|error| warn!(%error, "this node's listeners will not survive a rejoin")).ok()
         });
-        let (env, metrics, cluster) = (&node.inner.state.env, node.metrics(), &node.config().cluster);
+        let (env, metrics, cluster) = (&services.state.env, node.metrics(), &node.config().cluster);
         let max_value = node.config().node.max_value;
-        let listeners = node.inner.listeners.get_or_init(|| Listeners {
+        let listeners = services.listeners.get_or_init(|| Listeners {
             client_addr: self.client_addr(),
             admin_addr: self.admin.as_ref().and_then(|socket| socket.local_addr().ok()),
             #[cfg(feature = "redis")]
@@ -108,12 +110,16 @@ impl BoundListeners {
         });
         if let Some(admin) = listeners.admin_addr {
             let advertised = &node.config().node.client_address;
-            node.inner.state.gossiper.advertise_admin_address(admin_address(advertised, listeners.client_addr, admin));
+            node.services().state.gossiper.advertise_admin_address(admin_address(
+                advertised,
+                listeners.client_addr,
+                admin,
+            ));
         }
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
-        let api = api.with_backups(Arc::new(BackupRequests(node.clone())));
-        let api = api.with_usage(Arc::clone(&node.inner.state.usage) as _);
+        let api = api.with_backups(Arc::new(BackupRequests(Arc::clone(&services))));
+        let api = api.with_usage(Arc::clone(&node.services().state.usage) as _);
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));
@@ -155,13 +161,13 @@ impl BoundListeners {
 
 #[cfg(feature = "redis")]
 pub(crate) fn redis_services(node: &Node) -> crate::server::redis::Services {
-    let directory = Arc::new(crate::features::clients::Directory(node.inner.state.peers.clone()));
+    let directory = Arc::new(crate::features::clients::Directory(node.services().state.peers.clone()));
     crate::server::redis::Services {
         node: Arc::new(node.clone()),
-        signals: Arc::clone(&node.inner.state.watches) as _,
-        broker: Arc::clone(&node.inner.state.broker) as _,
+        signals: Arc::clone(&node.services().state.watches) as _,
+        broker: Arc::clone(&node.services().state.broker) as _,
         directory,
-        meter: Arc::clone(&node.inner.state.usage.meter),
+        meter: Arc::clone(&node.services().state.usage.meter),
     }
 }
 
@@ -210,7 +216,8 @@ fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr
 /// Replaces the limits of new requests and connections.
 #[cfg(feature = "cli")]
 pub(crate) fn set_http_limits(node: &Node, requests: RequestLimits, connections: ServeLimits) {
-    let Some(listeners) = node.inner.listeners.get() else { return };
+    let services = node.services();
+    let Some(listeners) = services.listeners.get() else { return };
     if let Some(spare) = &mut *listeners.spare.lock() {
         spare.config = ListenerConfig { requests, connections, ..spare.config.clone() };
     }

@@ -6,6 +6,7 @@ pub(super) mod builder;
 pub(super) mod config;
 pub(super) mod drain;
 mod fleet;
+mod guest;
 mod housekeeping;
 pub(super) mod leave;
 #[cfg(feature = "http")]

@@ -71,6 +71,11 @@ enum Obstacle {
     Stalled { cause: Box<Self>, missing: String },
     #[error("{cause}; {missing}")]
     NoMajority { cause: Box<Self>, missing: MissingMajority },
+    #[error(
+        "a cut keeps the fleet from admitting this node, and a member has stopped meanwhile; this node serves requests, \
+         but stays unready so that a deploy stops no further members"
+    )]
+    GuestDuringDeploy,
 }
 
 /// The readiness of a serving node.
@@ -190,8 +195,21 @@ impl ReadinessMonitor {
             && !(self.node.cluster_service.has_found_cluster() && self.node.auto_join.get())
     }
 
+    /// Publishes the readiness of a guest that serves.
+    pub(super) fn assess_guest(&self, has_stopping_member: bool) {
+        let mut readiness = self.readiness.lock();
+        if *readiness != Readiness::Ready {
+            *readiness =
+                if has_stopping_member { Readiness::Waiting(Obstacle::GuestDuringDeploy) } else { Readiness::Ready };
+        }
+    }
+
     /// Publishes the readiness of this node, which has just begun to serve, until it is ready.
     pub(crate) async fn run(&self) {
+        if *self.readiness.lock() == Readiness::Ready {
+            // A former guest stays in its load balancer while it copies its data.
+            return;
+        }
         let clock = &self.node.env.clock;
         let serving_since = clock.now();
         let mut logged_at = serving_since;

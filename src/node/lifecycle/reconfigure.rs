@@ -139,14 +139,18 @@ mod tests {
         wanted.node.max_hint_bytes = 99;
         wanted.node.zone = "elsewhere".into();
         node.reconfigure(&wanted).unwrap();
-        assert_eq!(node.inner.catalog.default_rules().max_siblings, 7);
-        assert_eq!(node.inner.state.worker_registry.named("hints").unwrap().rate(), Some(4242));
+        assert_eq!(node.services().catalog.default_rules().max_siblings, 7);
+        assert_eq!(node.services().state.worker_registry.named("hints").unwrap().rate(), Some(4242));
         assert_eq!(node.replica().hints().max_bytes(), 99);
-        assert_eq!(node.inner.state.current_config.load().node.zone, "default", "a zone needs a restart");
+        assert_eq!(node.services().state.current_config.load().node.zone, "default", "a zone needs a restart");
         wanted.node.max_siblings = 8;
         wanted.node.repair_interval = Duration::ZERO;
         assert_eq!(node.reconfigure(&wanted).unwrap_err().entry, "node.repair.interval");
-        assert_eq!(node.inner.catalog.default_rules().max_siblings, 7, "an invalid configuration must change nothing");
+        assert_eq!(
+            node.services().catalog.default_rules().max_siblings,
+            7,
+            "an invalid configuration must change nothing"
+        );
         node.shutdown().await.unwrap();
     }
 
@@ -169,7 +173,7 @@ mod tests {
         for secrets in [vec![old.clone(), new.clone()], vec![new.clone(), old], vec![new]] {
             config.cluster.secrets = secrets.clone();
             node.reconfigure(&config).unwrap();
-            assert_eq!(node.inner.state.current_config.load().cluster.secrets, secrets);
+            assert_eq!(node.services().state.current_config.load().cluster.secrets, secrets);
         }
         node.shutdown().await.unwrap();
     }

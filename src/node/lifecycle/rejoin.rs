@@ -1,9 +1,5 @@
 //! Replaces the store and services of a fleet's member that was removed, while its handles and ports stay valid.
-//!
-//! [`Node`] lends references to its services, so they cannot be dropped while a handle from before the rejoin exists. They
-//! are emptied instead, and point to their successor.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,27 +9,12 @@ use super::builder::Stores;
 use super::shutdown;
 use super::startup::{self, NodeParts};
 use crate::dynamo::cluster::JoinState;
+use crate::node::current::{CurrentServices, Slot};
 use crate::node::{Config, Node, NodeOptions, NodeServices, StartError};
 use crate::platform::env::{Bug, Env, Tasks};
 use crate::platform::storage::Storage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A reference to the newest services of a node.
-#[derive(Clone)]
-pub(crate) struct CurrentServices(pub(super) Arc<NodeServices>);
-
-impl Deref for CurrentServices {
-    type Target = NodeServices;
-
-    fn deref(&self) -> &NodeServices {
-        let mut services = &*self.0;
-        while let Some(successor) = services.successor.get() {
-            services = successor;
-        }
-        services
-    }
-}
 
 /// The parts of a node that outlast a rejoin.
 #[derive(Clone)]
@@ -49,23 +30,26 @@ impl Host {
     }
 }
 
-/// Rejoins whenever the node has stopped serving without being asked to leave.
-pub(super) fn supervise(node: &Node, mut stores: Stores) {
-    let mut node = node.clone();
-    let Host { env, supervisor } = node.inner.host.clone();
+/// Rejoins whenever the node has stopped serving without being asked to leave. Returns the handle that follows the rejoins.
+pub(super) fn supervise(node: &Node, mut stores: Stores) -> Node {
+    let slot = Arc::new(Slot::new(Arc::clone(&node.services())));
+    let handle = Node { inner: CurrentServices::Replaceable(Arc::clone(&slot)) };
+    let Host { env, supervisor } = node.host().clone();
     supervisor.spawn(async move {
         loop {
             env.clock.sleep(POLL_INTERVAL).await;
-            let Some(reason) = reason_to_rejoin(&node.inner) else { continue };
+            let services = slot.current.load_full();
+            let Some(reason) = reason_to_rejoin(&services) else { continue };
             warn!(why = reason, "discarding this node's data, and joining the fleet as a new member");
-            shutdown::retire(&node.inner).await;
+            shutdown::retire(&services).await;
             let store = stores.replace_in_memory();
-            match start_successor(&node.inner, stores.wrap(store)) {
-                Ok(successor) => node = successor,
+            match start_successor(&services, stores.wrap(store)) {
+                Ok(successor) => slot.current.store(Arc::clone(&successor.services())),
                 Err(error) => return error!(%error, "cannot rejoin the fleet; restart this process"),
             }
         }
     });
+    handle
 }
 
 /// Returns `None` unless these services are about to be replaced.
@@ -77,14 +61,14 @@ fn reason_to_rejoin(services: &NodeServices) -> Option<String> {
 }
 
 /// Runs `wait` on the node's services, and again on their successor if they are replaced.
-pub(crate) async fn across_rejoins<'a, T, F>(node: &'a Node, wait: impl Fn(&'a NodeServices) -> F) -> T
+pub(crate) async fn across_rejoins<T, F>(node: &Node, wait: impl Fn(Arc<NodeServices>) -> F) -> T
 where
     F: Future<Output = T>,
 {
     loop {
-        let services = &*node.inner;
-        let result = wait(services).await;
-        if reason_to_rejoin(services).is_none() {
+        let services = Arc::clone(&node.services());
+        let result = wait(Arc::clone(&services)).await;
+        if reason_to_rejoin(&services).is_none() {
             return result;
         }
         services.host.env.clock.sleep(POLL_INTERVAL).await;
@@ -105,6 +89,5 @@ fn start_successor(retired: &NodeServices, storage: Arc<dyn Storage>) -> Result<
     })?;
     #[cfg(feature = "http")]
     super::listeners::take_over(retired).serve(&successor);
-    retired.successor.get_or_init(|| Arc::clone(&successor.inner.0));
     Ok(successor)
 }

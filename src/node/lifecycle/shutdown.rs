@@ -14,15 +14,17 @@ use crate::platform::storage::StorageError;
 const LAST_RESPONSE_TIME: Duration = Duration::from_millis(100);
 
 pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StorageError> {
-    handle.inner.host.supervisor.shutdown().await;
-    let services = &*handle.inner;
+    handle.host().supervisor.shutdown().await;
+    let services = &handle.services();
     let node = &services.state;
     end_disk_faults(node);
     let clock = Arc::clone(&node.env.clock);
     let give_up = clock.now() + timeout;
-    let must_leave =
-        node.fleet.is_some() && !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
-    let left = if must_leave { Box::pin(leave::leave_fleet(services, timeout)).await } else { Ok(()) };
+    let must_leave = !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
+    let left = match &node.fleet {
+        Some(fleet) if must_leave => Box::pin(leave::leave_fleet(services, fleet, timeout)).await,
+        _ => Ok(()),
+    };
     drain::begin(node);
     #[cfg(feature = "http")]
     super::listeners::close_listeners(services, give_up.since(clock.now())).await;
@@ -55,13 +57,13 @@ pub(super) async fn retire(services: &NodeServices) {
 }
 
 pub(crate) async fn crash(handle: &Node) {
-    let host = &handle.inner.host;
+    let host = handle.host();
     host.env.tasks.cancel();
     host.supervisor.shutdown().await;
-    let node = &handle.inner.state;
+    let node = &handle.services().state;
     end_disk_faults(node);
     #[cfg(feature = "http")]
-    super::listeners::close_listeners(&handle.inner, LAST_RESPONSE_TIME).await;
+    super::listeners::close_listeners(&handle.services(), LAST_RESPONSE_TIME).await;
     node.transport.shutdown().await;
     node.peers.close();
     // Only writing the clean shutdown marker can fail.

@@ -6,10 +6,11 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use tracing::{error, info};
 
+use super::guest;
 use super::housekeeping::{self, HOUSEKEEPING_INTERVAL};
 use super::readiness::ReadinessMonitor;
 use super::reconfigure::Reloader;
-use super::rejoin::{CurrentServices, Host};
+use super::rejoin::Host;
 use super::relocation::announce_address;
 use super::workers::{Workers, configure_workers};
 use crate::dynamo::cluster::{
@@ -38,6 +39,7 @@ use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::confirmation;
 use crate::node::buckets::names;
 use crate::node::buckets::{stranded, survey};
+use crate::node::current::CurrentServices;
 use crate::node::inspect::Inspector;
 use crate::node::requests::dispatch::Requests;
 use crate::node::state::NodeState;
@@ -106,7 +108,6 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
         #[cfg(feature = "http")]
         listeners: OnceLock::new(),
         host,
-        successor: OnceLock::new(),
         state: Arc::clone(&state),
         catalog,
         bucket_changes,
@@ -114,7 +115,7 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
     state.env.tasks.spawn(join_and_serve(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::run(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::monitor_disk(Arc::clone(&state)));
-    Ok(Node { inner: CurrentServices(services) })
+    Ok(Node { inner: CurrentServices::Fixed(services) })
 }
 
 /// Opens the store, and connects the components to each other and to the transport.
@@ -240,7 +241,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
 /// serves.
 async fn join_and_serve(services: Arc<NodeServices>) {
     let node = &services.state;
-    let Some(layout) = node.cluster_service.bootstrap_or_join().await else { return };
+    let Some(layout) = node.cluster_service.enter(node.fleet.as_ref()).await else { return };
     let me = node.replica.identity().store();
     node.derive_token_keys(&layout);
     // This comes first, because the node may be removed before it has reached any member.
@@ -271,6 +272,7 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     node.replica.identity().unblock_writes(WriteBlockReason::Impostor);
     node.peers.watch_members();
     node.layout_manager.drive();
+    guest::serve_until_admitted(&services).await;
     node.gossiper.begin();
     let gossiper = node.gossiper.clone();
     node.buckets.start_sync(move || gossiper.snapshot(), node.gossiper.watch());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::fleet_gate::StoreAccess;
 use super::list::list_range;
 use super::observation::{Metric, Observation, observe};
 use super::transactions::{self, TransactionOptions};
@@ -30,7 +31,7 @@ use crate::protocol::types::{Bucket, ObjectId, Trace};
 #[deny(clippy::missing_trait_methods)]
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        self.inner.requests.get(id, options, OnMiss::Report, |read| read.answer)
+        self.with_services(move |services| services.requests.get(id, options, OnMiss::Report, |read| read.answer))
     }
 
     fn as_cache(&self) -> Option<&dyn CacheKv> {
@@ -46,18 +47,20 @@ impl Kv for Node {
     }
 
     fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        let metric = Some(Metric::Write(request.options.w));
-        let clock = &self.inner.state.env.clock;
-        let described = describe::write(&request);
-        let max_delay = described.max_delay;
-        let arrived = (!max_delay.is_zero()).then(|| clock.now());
-        observe(&self.inner.state, described, metric, request.options.explain, move |trace| {
-            if let Some(delay) = arrived.map(|at| clock.now().since(at)) {
-                request.options.timeout -= delay.min(max_delay);
-                request.add_delay(delay);
-            }
-            request.options.trace = trace;
-            Box::pin(self.inner.requests.write(request))
+        self.with_services(move |services| {
+            let metric = Some(Metric::Write(request.options.w));
+            let clock = &services.state.env.clock;
+            let described = describe::write(&request);
+            let max_delay = described.max_delay;
+            let arrived = (!max_delay.is_zero()).then(|| clock.now());
+            observe(&services.state, described, metric, request.options.explain, move |trace| {
+                if let Some(delay) = arrived.map(|at| clock.now().since(at)) {
+                    request.options.timeout -= delay.min(max_delay);
+                    request.add_delay(delay);
+                }
+                request.options.trace = trace;
+                Box::pin(services.requests.write(request))
+            })
         })
     }
 
@@ -71,21 +74,25 @@ impl Kv for Node {
         range: ListRange,
         options: ListOptions,
     ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        let request = describe::list(&self.inner.state, &bucket, &range, &options);
-        observe(&self.inner.state, request, Some(Metric::Listing), false, move |trace| {
-            let options = ListOptions { trace, ..options };
-            Box::pin(async move {
-                let mode = if range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
-                list_range(&self.inner.requests, &bucket, &range, options, mode).await
+        self.with_services(move |services| {
+            let request = describe::list(&services.state, &bucket, &range, &options);
+            observe(&services.state, request, Some(Metric::Listing), false, move |trace| {
+                let options = ListOptions { trace, ..options };
+                Box::pin(async move {
+                    let mode = if range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
+                    list_range(&services.requests, &bucket, &range, options, mode).await
+                })
             })
         })
     }
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        let request = Request::new("changes", Effect::Read, &bucket, Target::Bucket);
-        let request = Request { wait: options.wait, trace: options.trace, ..request };
-        observe(&self.inner.state, request, None, false, move |trace| {
-            Box::pin(self.inner.requests.changes(bucket, ChangeOptions { trace, ..options }))
+        self.with_services(move |services| {
+            let request = Request::new("changes", Effect::Read, &bucket, Target::Bucket);
+            let request = Request { wait: options.wait, trace: options.trace, ..request };
+            observe(&services.state, request, None, false, move |trace| {
+                Box::pin(services.requests.changes(bucket, ChangeOptions { trace, ..options }))
+            })
         })
     }
 
@@ -95,9 +102,11 @@ impl Kv for Node {
         cursor: Option<String>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        let request = describe::on_key("elements", Effect::Read, &id);
-        observe(&self.inner.state, request, None, false, move |_| {
-            Box::pin(elements::read(&self.inner.requests.atomic, id, cursor, timeout))
+        self.with_services(move |services| {
+            let request = describe::on_key("elements", Effect::Read, &id);
+            observe(&services.state, request, None, false, move |_| {
+                Box::pin(elements::read(&services.requests.atomic, id, cursor, timeout))
+            })
         })
     }
 
@@ -108,24 +117,28 @@ impl Kv for Node {
         offset: u64,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), Error>> {
-        let request = describe::on_key("append elements", Effect::Write, &id);
-        let request = Request { sent: request.sent + value.bytes.len(), ..request };
-        observe(&self.inner.state, request, None, false, move |_| {
-            Box::pin(elements::append(&self.inner.requests.atomic, id, value, offset, timeout))
+        self.with_services(move |services| {
+            let request = describe::on_key("append elements", Effect::Write, &id);
+            let request = Request { sent: request.sent + value.bytes.len(), ..request };
+            observe(&services.state, request, None, false, move |_| {
+                Box::pin(elements::append(&services.requests.atomic, id, value, offset, timeout))
+            })
         })
     }
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
-        let described = describe::transaction(&request);
-        let metric = Some(Metric::at_quorum(described.effect == Effect::Read));
-        observe(&self.inner.state, described, metric, false, move |trace| {
-            Box::pin(transactions::transact(&self.inner.requests.atomic, TransactionRequest { trace, ..request }))
+        self.with_services(move |services| {
+            let described = describe::transaction(&request);
+            let metric = Some(Metric::at_quorum(described.effect == Effect::Read));
+            observe(&services.state, described, metric, false, move |trace| {
+                Box::pin(transactions::transact(&services.requests.atomic, TransactionRequest { trace, ..request }))
+            })
         })
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         Box::pin(async move {
-            if let Some(wait) = confirmation::wait(&self.inner.state, &bucket, timeout) {
+            if let Some(wait) = confirmation::wait(&self.services().state, &bucket, timeout) {
                 wait.await?;
             }
             request_defaults(self, &bucket)
@@ -143,15 +156,15 @@ impl Kv for Node {
 
 impl AtomicKv for Node {
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>> {
-        Box::pin(async move { self.inner.requests.atomic.apply_at_quorum(&id, operation, timeout).await })
+        Box::pin(async move { self.services().requests.atomic.apply_at_quorum(&id, operation, timeout).await })
     }
 
     fn cluster_time(&self) -> ClusterTime {
-        self.inner.state.peers.clock().now()
+        self.services().state.peers.clock().now()
     }
 
     fn has_transactions(&self, bucket: &Bucket) -> bool {
-        locks::check_available(&self.inner.state, bucket).is_ok()
+        locks::check_available(&self.services().state, bucket).is_ok()
     }
 
     fn run_transaction<'a>(
@@ -164,8 +177,9 @@ impl AtomicKv for Node {
         let trace = RequestContext::current_trace().map(Trace::from);
         let options = TransactionOptions { timeout, timing: Timing::Persistent(step_timeout), durable: 0, trace };
         Box::pin(async move {
-            let mut observation = Observation::of_operation(&self.inner.state, Metric::at_quorum(body.is_read_only()));
-            let mut result = transactions::run(&self.inner.requests.atomic, bucket, body, options).await;
+            let services = self.services();
+            let mut observation = Observation::of_operation(&services.state, Metric::at_quorum(body.is_read_only()));
+            let mut result = transactions::run(&self.services().requests.atomic, bucket, body, options).await;
             observation.end(&mut result, false);
             result
         })
@@ -177,17 +191,23 @@ impl AtomicKv for Node {
         is_heavy: bool,
         evaluate: &'a mut (dyn FnMut(&Pages) + Send),
     ) -> BoxFuture<'a, bool> {
-        Box::pin(self.inner.state.collections.with_pages(request, is_heavy, evaluate))
+        Box::pin(async move { self.services().state.collections.with_pages(request, is_heavy, evaluate).await })
     }
 
     fn flush_collection<'a>(&'a self, id: &'a ObjectId, backlog: Backlog, timeout: Duration) -> BoxFuture<'a, bool> {
-        let may_have_pages =
-            backlog.is_due() && self.inner.catalog.is_linearizable(&id.bucket) && self.has_transactions(&id.bucket);
-        match may_have_pages {
-            true => {
-                Box::pin(self.inner.state.collections.flush(&self.inner.requests.atomic.locks, id, backlog, timeout))
-            }
-            false => Box::pin(async { false }),
+        let services = self.services();
+        // Pages would close the rest of a bucket that a fleet's loss has partly closed.
+        let is_open = || StoreAccess::at_majority(false, 0).admit(&services.state, &id.bucket, None).is_ok();
+        if backlog.is_due()
+            && services.catalog.is_linearizable(&id.bucket)
+            && self.has_transactions(&id.bucket)
+            && is_open()
+        {
+            Box::pin(async move {
+                services.state.collections.flush(&services.requests.atomic.locks, id, backlog, timeout).await
+            })
+        } else {
+            Box::pin(async { false })
         }
     }
 }

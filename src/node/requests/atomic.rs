@@ -39,7 +39,7 @@ impl AtomicRequests {
         }
         let registers = Registers::new(&self.node.transactor, id.bucket.clone(), plan.timeout);
         let access = StoreAccess::at_majority(plan.operation.is_read(), plan.durable);
-        let admitted = access.admit(&self.node, &id.bucket)?;
+        let admitted = access.admit_key(&self.node, id)?;
         let result = registers.with(plan.durable, plan.trace).apply(id, plan).await?;
         admitted.confirm()?;
         Ok(result)
@@ -66,7 +66,7 @@ impl AtomicRequests {
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
         if is_weak && options.floor.is_none() {
-            let admitted = StoreAccess::read(options).admit(&self.node, &id.bucket)?;
+            let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
             let found = self.node.coordinator.get(id, options, None).await?;
             admitted.confirm()?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();

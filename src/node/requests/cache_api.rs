@@ -20,24 +20,24 @@ impl CacheKv for Node {
     }
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        self.inner.requests.get(id, options, on_miss, |read| read)
+        self.with_services(move |services| services.requests.get(id, options, on_miss, |read| read))
     }
 
     fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
-        let node = self.clone();
+        let services = std::sync::Arc::clone(&self.services());
         Box::pin(async move {
-            let Some(bucket) = node.inner.state.cache.bucket(&id.bucket) else { return Ok(()) };
+            let Some(bucket) = services.state.cache.bucket(&id.bucket) else { return Ok(()) };
             if let LeaseUpdate::Fill(value, ttl) = &update {
                 let options = WriteOptions { ttl: *ttl, ..WriteOptions::default() };
-                check_write(Some(value), &options, node.inner.catalog.rules_of(&id.bucket).max_value)?;
+                check_write(Some(value), &options, services.catalog.rules_of(&id.bucket).max_value)?;
             }
             let bytes = if let LeaseUpdate::Fill(value, _) = &update { value.bytes.len() } else { 0 };
             let request = describe::on_key("update lease", Effect::Write, &id);
             let request = Request { sent: request.sent + bytes, ..request };
-            let run = |_| node.inner.state.cache.update_lease(&bucket, &id.key, lease, update).boxed();
+            let run = |_| services.state.cache.update_lease(&bucket, &id.key, lease, update).boxed();
             // A refused fill would keep the cache from ever taking load off the origin.
             let context = RequestContext { metering: Metering::Admitted, ..RequestContext::current() };
-            context.scope(observe(&node.inner.state, request, None, false, run)).await
+            context.scope(observe(&services.state, request, None, false, run)).await
         })
     }
 
@@ -47,31 +47,33 @@ impl CacheKv for Node {
         bounds: ListRange,
         options: ListOptions,
     ) -> BoxFuture<'_, Result<(Vec<Bytes>, Option<ListCursor>), Error>> {
-        let request =
-            Request { trace: options.trace, ..Request::new("cached keys", Effect::Read, &bucket, Target::Bucket) };
-        let list = async move {
-            let after = bounds.resume_after(&bucket, &options)?;
-            self.inner.state.wait_while_paused().await;
-            self.inner.state.ensure_serving()?;
-            let Some(cache) = self.inner.state.cache.bucket(&bucket) else {
-                let detail = format!("{bucket} is not a cache; list /v1/buckets/{bucket}/keys instead");
-                return Err(Error::refused(ErrorCode::BadParameter, detail));
+        self.with_services(move |services| {
+            let request =
+                Request { trace: options.trace, ..Request::new("cached keys", Effect::Read, &bucket, Target::Bucket) };
+            let list = async move {
+                let after = bounds.resume_after(&bucket, &options)?;
+                services.state.wait_while_paused().await;
+                services.state.ensure_serving()?;
+                let Some(cache) = services.state.cache.bucket(&bucket) else {
+                    let detail = format!("{bucket} is not a cache; list /v1/buckets/{bucket}/keys instead");
+                    return Err(Error::refused(ErrorCode::BadParameter, detail));
+                };
+                let range = KeyRange { after, prefix: options.prefix, limit: options.limit };
+                let Keys { mut keys, mut resume_after } =
+                    services.state.cache.list(&cache, &range, &bounds, options.timeout).await?;
+                // Each member replies with up to a page.
+                if keys.len() > range.limit {
+                    keys.truncate(range.limit);
+                    resume_after = keys.last().cloned();
+                }
+                let cursor = resume_after.map(|position| bounds.cursor_after(&bucket, &range.prefix, position));
+                Ok((keys.into_iter().map(|position| bounds.key_at(position)).collect(), cursor))
             };
-            let range = KeyRange { after, prefix: options.prefix, limit: options.limit };
-            let Keys { mut keys, mut resume_after } =
-                self.inner.state.cache.list(&cache, &range, &bounds, options.timeout).await?;
-            // Each member replies with up to a page.
-            if keys.len() > range.limit {
-                keys.truncate(range.limit);
-                resume_after = keys.last().cloned();
-            }
-            let cursor = resume_after.map(|position| bounds.cursor_after(&bucket, &range.prefix, position));
-            Ok((keys.into_iter().map(|position| bounds.key_at(position)).collect(), cursor))
-        };
-        observe(&self.inner.state, request, None, false, |_| Box::pin(list))
+            observe(&services.state, request, None, false, |_| Box::pin(list))
+        })
     }
 
     fn lease_env(&self) -> &Env {
-        &self.inner.host.env
+        &self.host().env
     }
 }

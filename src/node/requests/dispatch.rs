@@ -195,7 +195,7 @@ impl Requests {
 
     pub(crate) async fn changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
         self.node.wait_while_paused().await;
-        let admitted = StoreAccess::at_majority(true, 0).admit(&self.node, &bucket)?;
+        let admitted = StoreAccess::at_majority(true, 0).admit(&self.node, &bucket, None)?;
         let page = self.node.feeds.changes(self, bucket.clone(), options).await;
         admitted.confirm().and(page)
     }

@@ -7,7 +7,7 @@ use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use crate::node::state::NodeState;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// The parts of a request that decide whether a fleet serves it.
 #[derive(Clone, Copy)]
@@ -36,13 +36,23 @@ impl StoreAccess {
         Self { level: options.w, is_sloppy: options.sloppy, durable: options.durable, is_write: true }
     }
 
-    /// Checks that the request may begin. Outside a fleet, and in a cache bucket, it always may.
-    pub(super) fn admit<'a>(self, node: &'a NodeState, bucket: &'a Bucket) -> Result<Admitted<'a>, Error> {
+    /// Checks that a request for one key may begin. Outside a fleet, and in a cache bucket, it always may.
+    pub(super) fn admit_key<'a>(self, node: &'a NodeState, id: &'a ObjectId) -> Result<Admitted<'a>, Error> {
+        self.admit(node, &id.bucket, Some(&id.key))
+    }
+
+    /// Like [`Self::admit_key`], for a request that needs the partition of `key`, or else the whole bucket.
+    pub(super) fn admit<'a>(
+        self,
+        node: &'a NodeState,
+        bucket: &'a Bucket,
+        key: Option<&'a Key>,
+    ) -> Result<Admitted<'a>, Error> {
         if self.durable > 0 && node.fleet.is_some() {
             let detail = "a fleet keeps its data only in memory; omit durable, or use members with disks";
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let admitted = Admitted { access: self, node, bucket };
+        let admitted = Admitted { access: self, node, bucket, key };
         admitted.check()?;
         Ok(admitted)
     }
@@ -61,6 +71,7 @@ pub(super) struct Admitted<'a> {
     access: StoreAccess,
     node: &'a NodeState,
     bucket: &'a Bucket,
+    key: Option<&'a Key>,
 }
 
 impl Admitted<'_> {
@@ -72,7 +83,11 @@ impl Admitted<'_> {
 
     fn check(&self) -> Result<(), StoresClosed> {
         let Some(fleet) = &self.node.fleet else { return Ok(()) };
-        let result = fleet.check_stores(|layout| self.access.is_weak(layout, self.bucket));
+        let is_affected = |layout: &Layout| match self.key {
+            Some(key) => layout.is_closed(self.bucket, layout.partition_of(self.bucket, key)),
+            None => layout.closed_partitions(Some(self.bucket)) > 0,
+        };
+        let result = fleet.check_stores(is_affected, |layout| self.access.is_weak(layout, self.bucket));
         result.or_else(|closed| self.node.cache.bucket(self.bucket).map(drop).ok_or(closed))
     }
 }

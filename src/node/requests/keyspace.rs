@@ -21,12 +21,12 @@ use crate::protocol::types::{Bucket, ListRange, Wall};
 
 impl Keyspace for Node {
     fn check_unprotected<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(guard_rails::check_unprotected(&self.inner.state, bucket, timeout))
+        Box::pin(async move { guard_rails::check_unprotected(&self.services().state, bucket, timeout).await })
     }
 
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
-        self.inner.state.ensure_serving()?;
-        let snapshot = self.inner.state.layout_manager.borrow_snapshot();
+        self.services().state.ensure_serving()?;
+        let snapshot = self.services().state.layout_manager.borrow_snapshot();
         let settings = snapshot.as_ref().map(|snapshot| snapshot.newest().settings(bucket));
         let Some(settings) = settings.filter(|settings| settings.is_configured()) else {
             return Ok(KeyspaceKind::Unconfigured);
@@ -36,7 +36,7 @@ impl Keyspace for Node {
             BucketKind::LastWriteWins => KeyspaceKind::LastWriteWins,
             BucketKind::Linearizable => KeyspaceKind::Linearizable,
             BucketKind::Mergeable(data_type) => KeyspaceKind::Mergeable(data_type),
-            BucketKind::Cache => match self.inner.state.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
+            BucketKind::Cache => match self.services().state.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
                 Some(Source::Callers) => KeyspaceKind::Cache,
                 Some(Source::Origin(_)) => KeyspaceKind::OriginCache,
                 Some(Source::Backing(_)) => KeyspaceKind::BackedCache,
@@ -46,11 +46,11 @@ impl Keyspace for Node {
     }
 
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
-        let is_draining = self.inner.state.is_draining();
-        if is_draining || self.inner.state.peers.degradation().misses_layout() {
+        let is_draining = self.services().state.is_draining();
+        if is_draining || self.services().state.peers.degradation().misses_layout() {
             None
         } else {
-            self.inner.state.cache.local_value(bucket, key, accepted)
+            self.services().state.cache.local_value(bucket, key, accepted)
         }
     }
 
@@ -61,12 +61,12 @@ impl Keyspace for Node {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Keys, Error>> {
         Box::pin(async move {
-            let Some(cache) = self.inner.state.cache.bucket(bucket) else {
-                return stored_keys(&self.inner.requests, bucket, range, timeout).await;
+            let Some(cache) = self.services().state.cache.bucket(bucket) else {
+                return stored_keys(&self.services().requests, bucket, range, timeout).await;
             };
-            self.inner.state.wait_while_paused().await;
-            self.inner.state.ensure_serving()?;
-            self.inner.state.cache.list(&cache, range, &ListRange::default(), timeout).await
+            self.services().state.wait_while_paused().await;
+            self.services().state.ensure_serving()?;
+            self.services().state.cache.list(&cache, range, &ListRange::default(), timeout).await
         })
     }
 
@@ -80,8 +80,8 @@ impl Keyspace for Node {
                 let Some(after) = page.resume_after else { break };
                 range.after = after;
             }
-            let is_store = keys > 0 && self.inner.state.cache.bucket(bucket).is_none();
-            let lasting = if is_store { count_lasting(&self.inner.state, bucket, timeout).await? } else { 0 };
+            let is_store = keys > 0 && self.services().state.cache.bucket(bucket).is_none();
+            let lasting = if is_store { count_lasting(&self.services().state, bucket, timeout).await? } else { 0 };
             Ok(KeyCount { keys, expiring: keys.saturating_sub(lasting) })
         })
     }

@@ -87,7 +87,15 @@ async fn list_at(
     let bytes =
         if range.has_small_pages(&options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES };
     let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
-    let admitted = StoreAccess::read_at(r).admit(node, bucket)?;
+    // The bounds of a query are terms, so only its prefix can confine it to a group.
+    let is_confining = |delimiter: &u8| node.fleet.is_some() && (query.is_none() || prefix.contains(delimiter));
+    let group = settings
+        .delimiter()
+        .map(Delimiter::byte)
+        .filter(is_confining)
+        .and_then(|delimiter| range.common_group(&prefix, delimiter));
+    let group = group.and_then(|group| Key::new(group.to_vec()).ok());
+    let admitted = StoreAccess::read_at(r).admit(node, bucket, group.as_ref())?;
     let plan = ListPlan {
         bucket: bucket.clone(),
         prefix,

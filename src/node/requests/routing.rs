@@ -33,16 +33,16 @@ fn members_in_region(snapshot: &LayoutSnapshot) -> impl Iterator<Item = (MemberI
 
 impl RoutingSource for Node {
     fn routing_table(&self) -> Result<RoutingTable, Error> {
-        let snapshot = serving_snapshot(&self.inner.state)?;
+        let snapshot = serving_snapshot(&self.services().state)?;
         // The owners in a newer layout forward requests until they have their data.
         let layout = snapshot.view().read_layout();
         let region = snapshot.region();
-        let up = self.inner.state.peers.up();
+        let up = self.services().state.peers.up();
         let (indexes, members): (Vec<_>, Vec<_>) = members_in_region(&snapshot).unzip();
         let members = members.into_iter().map(|member| RoutingMember {
             id: member_id(layout, member.store),
             name: member.name.clone(),
-            address: self.inner.state.inspector.client_address(member),
+            address: self.services().state.inspector.client_address(member),
             up: member.store == snapshot.me || up.is_up(member.store),
             degraded: up.degradation(member.store).map(|cause| cause.as_str().to_owned()),
         });
@@ -71,15 +71,15 @@ impl RoutingSource for Node {
 
     fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>> {
         Box::pin(async move {
-            self.inner.state.wait_while_paused().await;
-            Ok(MemberIdentity { member: own_member_id(&self.inner.state)? })
+            self.services().state.wait_while_paused().await;
+            Ok(MemberIdentity { member: own_member_id(&self.services().state)? })
         })
     }
 
     fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error> {
-        let detail = if own_member_id(&self.inner.state)?.as_bytes() != member {
+        let detail = if own_member_id(&self.services().state)?.as_bytes() != member {
             "this node is not the member in Quorate-Member; fetch /v1/routing again"
-        } else if writes && self.inner.state.peers.has_stalled(STALE_WRITE_TIME) {
+        } else if writes && self.services().state.peers.has_stalled(STALE_WRITE_TIME) {
             // The client may have retried the write elsewhere, and deduplication is best effort.
             "this node has just resumed from a pause, and cannot tell how old the write is; use another node"
         } else {
@@ -89,16 +89,16 @@ impl RoutingSource for Node {
     }
 
     fn degraded_in_region(&self) -> usize {
-        let up = self.inner.state.peers.up();
+        let up = self.services().state.peers.up();
         if up.avoided().next().is_none() {
             return 0;
         }
-        let Some(snapshot) = self.inner.state.layout_manager.snapshot() else { return 0 };
+        let Some(snapshot) = self.services().state.layout_manager.snapshot() else { return 0 };
         members_in_region(&snapshot).filter(|(_, member)| up.degradation(member.store).is_some()).count()
     }
 
     fn is_stalling(&self) -> bool {
-        self.inner.state.peers.own_degradation() == Some(Cause::Stalls)
+        self.services().state.peers.own_degradation() == Some(Cause::Stalls)
     }
 }
 

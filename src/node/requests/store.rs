@@ -41,7 +41,7 @@ impl StoreRequests {
     pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
-        let admitted = StoreAccess::read(options).admit(&self.node, &id.bucket)?;
+        let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
         let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
         admitted.confirm()?;
         self.sample_staleness(id, options, &found);
@@ -74,7 +74,7 @@ impl StoreRequests {
     ) -> Result<WriteAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         check_write(value.as_ref(), &options, rules.max_value)?;
-        let admitted = StoreAccess::write(&options).admit(&self.node, &id.bucket)?;
+        let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let (context_generation, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);

@@ -33,7 +33,7 @@ pub(super) async fn run(
 ) -> Result<Output, Error> {
     atomic.node.wait_while_paused().await;
     atomic.node.ensure_serving()?;
-    let admitted = StoreAccess::at_majority(body.is_read_only(), options.durable).admit(&atomic.node, bucket)?;
+    let admitted = StoreAccess::at_majority(body.is_read_only(), options.durable).admit(&atomic.node, bucket, None)?;
     locks::check_available(&atomic.node, bucket)?;
     let registers =
         Registers::new(&atomic.node.transactor, bucket.clone(), options.timeout).with_timing(options.timing);

@@ -19,26 +19,30 @@ impl WatchKv for Node {
         wait: Duration,
         mut options: ReadOptions,
     ) -> BoxFuture<'_, Result<Option<ReadAnswer>, Error>> {
-        let request = Request { wait, trace: options.trace, ..describe::on_key("wait", Effect::Read, &id) };
-        observe(&self.inner.state, request, None, false, move |trace| {
-            Box::pin(async move {
-                options.trace = trace;
-                check_wait(wait)?;
-                self.inner.state.ensure_serving()?;
-                if self.inner.catalog.is_linearizable(&id.bucket) {
-                    // A read below a majority has no ETag to compare.
-                    options.floor = Some(FloorToken::latest());
-                }
-                self.inner
-                    .state
-                    .watches
-                    .wait(
-                        self,
-                        || self.inner.state.peers.clock().now().estimate(),
-                        KeyWait { id, until, wait, options },
-                    )
-                    .await
+        Box::pin(async move {
+            let services = &**self.services();
+            let request = Request { wait, trace: options.trace, ..describe::on_key("wait", Effect::Read, &id) };
+            observe(&services.state, request, None, false, move |trace| {
+                Box::pin(async move {
+                    options.trace = trace;
+                    check_wait(wait)?;
+                    services.state.ensure_serving()?;
+                    if services.catalog.is_linearizable(&id.bucket) {
+                        // A read below a majority has no ETag to compare.
+                        options.floor = Some(FloorToken::latest());
+                    }
+                    services
+                        .state
+                        .watches
+                        .wait(
+                            self,
+                            || services.state.peers.clock().now().estimate(),
+                            KeyWait { id, until, wait, options },
+                        )
+                        .await
+                })
             })
+            .await
         })
     }
 
@@ -50,14 +54,14 @@ impl WatchKv for Node {
     ) -> BoxFuture<'_, Result<Invalidations, Error>> {
         Box::pin(async move {
             check_wait(wait)?;
-            self.inner.state.wait_while_paused().await;
-            self.inner.state.ensure_serving()?;
-            let invalidations = self.inner.state.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
-            self.inner.state.ensure_serving().and(Ok(invalidations))
+            self.services().state.wait_while_paused().await;
+            self.services().state.ensure_serving()?;
+            let invalidations = self.services().state.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
+            self.services().state.ensure_serving().and(Ok(invalidations))
         })
     }
 
     fn watch_env(&self) -> &Env {
-        &self.inner.host.env
+        &self.host().env
     }
 }

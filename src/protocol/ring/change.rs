@@ -140,8 +140,10 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
 /// caches, and stores in a layout that records the loss.
 pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), SuccessorError> {
     let owned = |layout: &Layout, bucket: &Bucket| layout.settings(bucket).replicas_in(layout) > 0;
-    let is_given_up =
-        |bucket: &Bucket| next.fleet().is_some_and(|fleet| fleet.is_lost() || next.settings(bucket).kind().is_cache());
+    let is_given_up = |bucket: &Bucket| {
+        next.fleet().is_some() && next.settings(bucket).kind().is_cache()
+            || next.closed_partitions(Some(bucket)) == next.grid().q()
+    };
     let is_lost = |bucket: &&Bucket| owned(newest, bucket) && !owned(next, bucket) && !is_given_up(bucket);
     let lost: Vec<&Bucket> = next.spec().buckets.keys().filter(is_lost).collect();
     // Suggest an existing region, since a bucket cannot be placed in one without members.

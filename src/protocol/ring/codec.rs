@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::fleet::{FleetState, LossMark};
+use super::fleet::{FleetState, LossMark, LossScope, scope::Partitions};
 use super::layout::{MEMBERS_MAX, TEXT_MAX};
 use super::trailer::Trailer;
 use super::{
@@ -30,6 +30,8 @@ const FORMAT_WITH_EXCLUSIONS: u8 = 4;
 const FORMAT_WITH_TRAILER: u8 = 5;
 /// As format 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
 const FORMAT_OF_FLEET: u8 = 6;
+/// As format 6, with a [`LossScope`] after the mark: count of losses | bitmap of partitions | count, then bucket | bitmap.
+const FORMAT_WITH_LOSS_SCOPE: u8 = 7;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
     if buckets.values().any(BucketSettings::needs_format_4) {
@@ -46,6 +48,7 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
     let owners: usize = spec.regions.iter().map(|table| table.owners.len()).sum();
     let mut out = BytesMut::with_capacity(128 + 128 * spec.members.len() + 2 * owners + 64 * spec.buckets.len());
     out.put_u8(match trailer {
+        Some(Trailer { loss_scope: Some(_), .. }) => FORMAT_WITH_LOSS_SCOPE,
         Some(Trailer { fleet: Some(_), .. }) => FORMAT_OF_FLEET,
         Some(_) => FORMAT_WITH_TRAILER,
         None => format_of(&spec.buckets),
@@ -78,7 +81,7 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
         put_text(&mut out, bucket.as_str());
         put_settings(&mut out, settings);
     }
-    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet, indexes }) = trailer {
+    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes }) = trailer {
         out.put_u16(*major);
         out.put_u16(*minor);
         put_count(&mut out, non_voters.len());
@@ -88,6 +91,15 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
             out.put_u64(*branch);
             out.put_u32(*losses);
             out.put_u8(mark.code());
+        }
+        if let Some(LossScope { since, default, buckets }) = loss_scope {
+            out.put_u32(*since);
+            out.put_slice(&default.0);
+            put_count(&mut out, buckets.len());
+            for (bucket, partitions) in buckets {
+                put_text(&mut out, bucket.as_str());
+                out.put_slice(&partitions.0);
+            }
         }
         if !indexes.is_empty() {
             put_count(&mut out, indexes.len());
@@ -171,7 +183,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if !(FORMAT..=FORMAT_OF_FLEET).contains(&format) {
+    if !(FORMAT..=FORMAT_WITH_LOSS_SCOPE).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;
@@ -203,7 +215,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
-    let trailer = (format >= FORMAT_WITH_TRAILER).then(|| from.trailer(format)).transpose()?;
+    let trailer = (format >= FORMAT_WITH_TRAILER).then(|| from.trailer(format, q)).transpose()?;
     if trailer.is_none() && format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
@@ -277,7 +289,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn trailer(&mut self, format: u8) -> Result<Trailer, LayoutError> {
+    fn trailer(&mut self, format: u8, q: u32) -> Result<Trailer, LayoutError> {
         let lowest_release = Release(u16::from_be_bytes(self.array()?), u16::from_be_bytes(self.array()?));
         if lowest_release > Release::current() {
             let detail = format!("the cluster needs release {lowest_release} or later; upgrade this node");
@@ -290,9 +302,10 @@ impl<'a> Reader<'a> {
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));
         }
-        let fleet = (format == FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
+        let fleet = (format >= FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
+        let loss_scope = (format == FORMAT_WITH_LOSS_SCOPE).then(|| self.loss_scope(q)).transpose()?;
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
-        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, indexes })
+        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes })
     }
 
     fn indexes(&mut self) -> Result<Vec<Index>, LayoutError> {
@@ -325,6 +338,22 @@ impl<'a> Reader<'a> {
             losses: self.u32()?,
             mark: LossMark::from_code(self.u8()?.into()).ok_or(LayoutError::Unreadable("loss mark"))?,
         })
+    }
+
+    fn loss_scope(&mut self, q: u32) -> Result<LossScope, LayoutError> {
+        let bitmap_len = q.div_ceil(8) as usize;
+        let since = self.u32()?;
+        let default = Partitions(self.take(bitmap_len)?.to_vec());
+        let mut buckets = BTreeMap::new();
+        for _ in 0..self.u32()? {
+            let bucket = Bucket::new(&self.text("closed bucket")?).ok();
+            let in_order = bucket.filter(|bucket| buckets.last_key_value().is_none_or(|(last, _)| last < bucket));
+            buckets.insert(
+                in_order.ok_or(LayoutError::Unreadable("closed bucket"))?,
+                Partitions(self.take(bitmap_len)?.to_vec()),
+            );
+        }
+        Ok(LossScope { since, default, buckets })
     }
 
     fn settings(&mut self) -> Result<BucketSettings, LayoutError> {

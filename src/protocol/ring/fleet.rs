@@ -7,25 +7,27 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+pub(crate) use self::scope::{LossScope, RegionalCopy};
 use super::change::{self, SuccessorError};
 use super::trailer::Trailer;
-use super::{Chain, ChainView, Layout, LayoutError, feed, operations, planner, risk};
+use super::{Chain, ChainView, Layout, LayoutError, Release, feed, operations, planner};
 use crate::protocol::types::{ClusterId, StoreId, Wall};
 
 pub(crate) mod rules;
+pub(super) mod scope;
 #[cfg(test)]
 mod tests;
 
 /// The weight that leaving members get back if no other member survives.
 const RESTORED_WEIGHT: u32 = 100;
 
-/// Whether a fleet's store buckets are closed because of a loss that has not been accepted.
+/// Whether a fleet has a loss that has not been accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LossMark {
     Open,
     /// A majority has recorded the loss.
     Lost,
-    /// The branch was forced, and has not served a store request since.
+    /// The branch was forced, and its loss has not been accepted.
     Forced,
 }
 
@@ -128,11 +130,30 @@ impl Layout {
         self.map_fleet(|fleet| FleetState { branch, mark, ..fleet.with_loss() })
     }
 
+    /// Returns whether a process that has served in `earlier` may know of writes that this layout's open stores lack.
+    pub(crate) fn may_hide_writes_of(&self, earlier: &History) -> bool {
+        let Some(history) = self.fleet_history() else { return false };
+        let is_in_scope = self.loss_scope().is_some_and(|scope| scope.since <= earlier.state.losses);
+        history.may_lack_writes_of(earlier) && !(history.is_same(earlier) && is_in_scope)
+    }
+
+    /// Narrows this layout's loss to `scope` and the parts that `parent` has closed.
+    fn with_scope(self, parent: &Self, scope: &LossScope) -> Result<Self, LayoutError> {
+        let scope = parent.loss_scope().map_or_else(|| scope.clone(), |earlier| scope.union(earlier));
+        let is_total = parent.closes_all_stores() || scope.closes_everything(self.grid());
+        let Some(mut trailer) = self.trailer().filter(|_| !is_total).cloned() else { return Ok(self) };
+        trailer.lowest_release = trailer.lowest_release.max(Release::LOSS_SCOPES);
+        trailer.loss_scope = Some(scope);
+        Self::with_trailer(self.spec().clone(), Some(trailer))
+    }
+
+    /// Changes the fleet's state. Its mark then applies to all stores.
     fn map_fleet(self, change: impl FnOnce(FleetState) -> FleetState) -> Result<Self, LayoutError> {
         let Some(mut trailer) = self.trailer().filter(|trailer| trailer.fleet.is_some()).cloned() else {
             return Ok(self);
         };
         trailer.fleet = trailer.fleet.map(change);
+        trailer.loss_scope = None;
         Self::with_trailer(self.spec().clone(), Some(trailer))
     }
 }
@@ -144,7 +165,7 @@ pub(crate) fn is_foreign_removal(view: ChainView<'_>, other: &Chain) -> bool {
     histories.is_some_and(|(own, other)| !own.is_same(&other)) && other.removed_stores().contains(&view.me)
 }
 
-/// Builds the successor that closes the stores.
+/// Builds the successor that closes all stores.
 pub(crate) fn mark_loss(chain: &Chain) -> Result<Layout, SuccessorError> {
     Ok(change::repeat_newest(chain)?.map_fleet(FleetState::with_loss)?)
 }
@@ -152,13 +173,6 @@ pub(crate) fn mark_loss(chain: &Chain) -> Result<Layout, SuccessorError> {
 /// Builds the successor that reopens the stores.
 pub(crate) fn accept_loss(chain: &Chain) -> Result<Layout, SuccessorError> {
     Ok(change::repeat_newest(chain)?.map_fleet(|fleet| FleetState { mark: LossMark::Open, ..fleet })?)
-}
-
-/// Returns whether acknowledged quorum writes survive the removal of `stores`.
-fn is_safe_to_remove(view: ChainView<'_>, stores: &BTreeSet<StoreId>, unsynced: &BTreeSet<StoreId>) -> bool {
-    let mut chain = view.chain.clone();
-    chain.drop_before(view.last_complete().version());
-    risk::data_loss_risks(&chain, stores, unsynced, &[]).is_empty()
 }
 
 /// The kinds of layout that remove missing members.
@@ -177,6 +191,8 @@ pub(crate) enum RemovalKind {
 pub(crate) struct Removal {
     pub(crate) stores: BTreeSet<StoreId>,
     pub(crate) kind: RemovalKind,
+    /// The parts that a loss closes. `None` stands for all stores.
+    pub(crate) scope: Option<LossScope>,
 }
 
 impl Removal {
@@ -191,10 +207,14 @@ impl Removal {
         let next = planner::plan(newest, members)?;
         let losses = operations::data_loss_of_successor(view, &BTreeSet::new(), &next, &[]);
         let next = feed::restart_affected_feeds(view.chain.live(), next, &losses)?;
-        match self.kind {
-            RemovalKind::Safe => Ok(next),
-            RemovalKind::Lossy => next.map_fleet(FleetState::with_loss),
-            RemovalKind::Forced => next.into_forced(LossMark::Forced),
+        let marked = match self.kind {
+            RemovalKind::Safe => return Ok(next),
+            RemovalKind::Lossy => next.map_fleet(FleetState::with_loss)?,
+            RemovalKind::Forced => next.into_forced(LossMark::Forced)?,
+        };
+        match &self.scope {
+            Some(scope) => marked.with_scope(newest, scope),
+            None => Ok(marked),
         }
     }
 }

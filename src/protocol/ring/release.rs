@@ -11,6 +11,8 @@ impl Release {
     pub(crate) const CONFIRMATIONS: Self = Self(0, 5);
     /// The first release that reads a layout with a trailer.
     pub(crate) const TRAILERS: Self = Self(0, 6);
+    /// The first release that reads a layout in which a loss closes only a part of a fleet's stores.
+    pub(crate) const LOSS_SCOPES: Self = Self(0, 7);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

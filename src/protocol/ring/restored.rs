@@ -87,7 +87,8 @@ pub fn restored(
         ..before.clone()
     };
     let non_voters = stores.iter().filter(|(old, _)| layout.awaits_partitions(**old)).map(|(_, new)| *new).collect();
-    let trailer = layout.trailer().map(|trailer| Trailer { non_voters, fleet: None, ..trailer.clone() });
+    let trailer =
+        layout.trailer().map(|trailer| Trailer { non_voters, fleet: None, loss_scope: None, ..trailer.clone() });
     let first = Layout::with_trailer(first, trailer)?;
     let second = first.with_spec(LayoutSpec { version: newest + 2, parent: first.hash(), ..first.spec().clone() })?;
     let version = second.version();

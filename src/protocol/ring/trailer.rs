@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::fleet::FleetState;
+use super::fleet::{FleetState, LossScope};
 use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release, change};
 use crate::protocol::types::StoreId;
 
@@ -21,13 +21,21 @@ pub(super) struct Trailer {
     /// The members that have not finished joining.
     pub(super) non_voters: BTreeSet<StoreId>,
     pub(super) fleet: Option<FleetState>,
+    /// Present if a loss has closed only a part of a fleet's stores.
+    pub(super) loss_scope: Option<LossScope>,
     pub(super) indexes: Vec<Index>,
 }
 
 impl Trailer {
     /// Returns the trailer with which a cluster starts format version 5. Every member votes.
     pub(super) const fn new() -> Self {
-        Self { lowest_release: Release::TRAILERS, non_voters: BTreeSet::new(), fleet: None, indexes: Vec::new() }
+        Self {
+            lowest_release: Release::TRAILERS,
+            non_voters: BTreeSet::new(),
+            fleet: None,
+            loss_scope: None,
+            indexes: Vec::new(),
+        }
     }
 }
 
@@ -57,6 +65,7 @@ impl Layout {
         let trailer = self.trailer().map(|own| Trailer {
             non_voters: self.non_voters_among(&spec).collect(),
             indexes: self.indexes_for(&spec),
+            loss_scope: own.loss_scope.clone(),
             ..*own
         });
         Self::with_trailer(spec, trailer)
@@ -93,7 +102,12 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
     let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
     let non_voters = newest.non_voters_among(next.spec()).collect();
-    let trailer = Trailer { lowest_release, non_voters, fleet: next.fleet(), indexes: newest.indexes_for(next.spec()) };
+    let trailer = Trailer {
+        lowest_release,
+        non_voters,
+        indexes: newest.indexes_for(next.spec()),
+        ..next.trailer().cloned().unwrap_or_else(Trailer::new)
+    };
     let next = Layout::with_trailer(next.spec().clone(), Some(trailer))?;
     if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
 }

@@ -41,7 +41,9 @@ pub(super) fn run_checks(server: &ServerArgs) -> Vec<Finding> {
             .flatten()
             .map(|path| check_secret_permissions(path)),
     );
-    findings.push(check_disk(&settings.data_dir, space(&settings.data_dir), settings.config.node.disk_reserve));
+    if !settings.options().fleet.ephemeral {
+        findings.push(check_disk(&settings.data_dir, space(&settings.data_dir), settings.config.node.disk_reserve));
+    }
     findings.extend(check_open_files(settings.serve.max_connections as u64, settings.required_open_files().into()));
     findings
 }

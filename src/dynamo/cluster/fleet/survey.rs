@@ -1,8 +1,11 @@
 //! Queries a fleet's members and seed addresses, and follows which members are missing, gone or leaving.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::wire::Answer;
 use super::{Fleet, Inner};
@@ -10,11 +13,11 @@ use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
 use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::Bug;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::CallError;
 use crate::platform::transport::messages::fleet::{FleetReply, QueryFleet};
+use crate::platform::transport::{CallError, Hello};
 use crate::protocol::ring::Member;
-use crate::protocol::ring::fleet::History;
-use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, has_majority};
+use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, can_spare, has_majority};
+use crate::protocol::ring::fleet::{History, RegionalCopy};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -23,6 +26,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which another history must win before this member discards its data. A member that has merely not fetched a
 /// forced layout yet, or whose links are healing, recovers sooner.
 const YIELD_AFTER: Duration = Duration::from_secs(3);
+
+/// Time for which a member must be silent before that counts as a cut.
+const CUT_AFTER: Duration = Duration::from_secs(2);
 
 /// The result of a query to one address.
 enum Probed {
@@ -39,6 +45,8 @@ pub(super) struct Survey {
     missing_since: BTreeMap<StoreId, Mono>,
     leaving: BTreeSet<StoreId>,
     outranked_since: Option<Mono>,
+    /// The copies that stopping members have left on this node.
+    pub(super) copies: Vec<RegionalCopy>,
 }
 
 impl Survey {
@@ -70,25 +78,58 @@ impl Fleet {
 
     /// Returns whether this node has evidence that a member will not return.
     pub(crate) fn is_gone(&self, store: StoreId) -> bool {
-        let survey = self.inner.survey.lock();
-        let own = survey.reports.get(&self.inner.node.replica.identity().store());
-        own.and_then(|own| own.missing.get(&store)).is_some_and(|absence| absence.is_gone)
+        self.own_report().missing.get(&store).is_some_and(|absence| absence.is_gone)
     }
 
-    pub(super) fn answer(&self, caller: StoreId, query: &QueryFleet) -> FleetReply {
-        let Inner { node, survey, is_leaving, .. } = &*self.inner;
-        let store = node.replica.identity().store();
-        let mut survey = survey.lock();
-        let mut report = survey.reports.get(&store).cloned().unwrap_or_default();
-        if let Some(snapshot) = node.layout_manager.snapshot() {
-            report.history = snapshot.newest().fleet_history();
-            report.has_removed_caller = snapshot.chain.removed_stores().contains(&caller);
-            report.has_majority &= node.layout_manager.join_state() == JoinState::Serving;
-            if snapshot.newest().member_by_store(caller).is_some() {
-                survey.set_leaving(caller, query.is_leaving);
+    /// Returns this node's findings in the last round of queries.
+    pub(crate) fn own_report(&self) -> Report {
+        self.inner.survey.lock().reports.get(&self.inner.node.replica.identity().store()).cloned().unwrap_or_default()
+    }
+
+    /// Returns whether a member of the newest layout is stopping, or has stopped without being able to leave.
+    pub(crate) fn has_stopping_member(&self) -> bool {
+        let survey = self.inner.survey.lock();
+        self.inner.is_leaving.get()
+            || !survey.leaving.is_empty()
+            || survey.reports.values().any(|report| !report.copies.is_empty())
+    }
+
+    /// Returns the other members of this node's region that have answered the last round of queries.
+    pub(crate) fn answering_in_region(&self, snapshot: &LayoutSnapshot) -> Vec<StoreId> {
+        let is_neighbor =
+            |store: &StoreId| *store != snapshot.me && snapshot.newest().region_of(*store) == Some(snapshot.region());
+        self.inner.survey.lock().reports.keys().copied().filter(is_neighbor).collect()
+    }
+
+    pub(super) fn answer(&self, caller: &Arc<Hello>, query: &QueryFleet) -> FleetReply {
+        let Inner { node, survey, is_leaving, seeds, .. } = &*self.inner;
+        let snapshot = node.layout_manager.snapshot();
+        let mut report = Report::default();
+        if let Some(snapshot) = &snapshot {
+            let is_removed = snapshot.chain.removed_stores().contains(&caller.store);
+            if !snapshot.is_guest() {
+                report = Report {
+                    history: snapshot.newest().fleet_history(),
+                    has_removed_caller: is_removed,
+                    ..self.own_report()
+                };
+                report.has_majority &= node.layout_manager.join_state() == JoinState::Serving;
+            }
+            if snapshot.newest().member_by_store(caller.store).is_some() {
+                survey.lock().set_leaving(caller.store, query.is_leaving);
+            } else if !is_removed && query.guest_of == snapshot.newest().cluster().as_bytes()[..] {
+                node.peers.guests().record(caller);
             }
         }
-        Answer { store, is_leaving: is_leaving.get(), report }.encode()
+        let mut reply =
+            Answer { store: node.replica.identity().store(), is_leaving: is_leaving.get(), report }.encode();
+        if seeds.is_unrelated_to(&query.seed_names) {
+            reply.addresses = seeds.all_known();
+            reply.addresses.push(node.peers.hello().peer_address.clone());
+            let members = snapshot.iter().flat_map(|snapshot| snapshot.newest().members());
+            reply.addresses.extend(members.map(|member| member.peer_address.clone()));
+        }
+        reply
     }
 
     pub(super) async fn run_surveys(self) {
@@ -102,30 +143,60 @@ impl Fleet {
 
     /// Runs one round of queries, which also tells the members whether this node is leaving.
     pub(crate) async fn survey(&self) {
-        let Inner { node, seeds, .. } = &*self.inner;
+        let Inner { node, seeds, joiners, .. } = &*self.inner;
         let Some(snapshot) = node.layout_manager.snapshot() else { return };
         let Some(history) = snapshot.newest().fleet_history() else { return };
         let began = node.env.clock.now();
-        let members = snapshot.newest().members().iter().map(|member| member.peer_address.clone());
+        node.peers.guests().prune(|store| snapshot.chain.removed_stores().contains(&store));
+        let waiting = joiners.now();
+        let members = snapshot.newest().members().iter().chain(waiting.iter().map(|joiner| &joiner.member));
+        let members = members.map(|member| member.peer_address.clone());
         let mut addresses: BTreeSet<String> = members.chain(seeds.addresses()).collect();
         addresses.remove(&node.peers.hello().peer_address);
         let probes: Vec<_> = addresses.iter().map(|address| self.probe(address)).collect();
         let results: BTreeMap<&str, Probed> =
             addresses.iter().map(String::as_str).zip(join_all(probes).await).collect_map();
+        for joiner in &waiting {
+            if matches!(results.get(joiner.member.peer_address.as_str()), Some(Probed::Vacant)) {
+                joiners.forget(joiner.member.store);
+            }
+        }
         self.record(&snapshot, history, &results, began);
         let reports = results.values().filter_map(|probed| match probed {
             Probed::Answered(answer) => Some(&answer.report),
             Probed::Vacant | Probed::Silent => None,
         });
-        if let Some(reason) = self.reason_to_rejoin(&history, &reports.collect::<Vec<_>>()) {
+        if let Some(reason) = self.reason_to_rejoin(&snapshot, &history, &reports.collect::<Vec<_>>()) {
             node.layout_manager.set_join_state(JoinState::Refused(reason.into()));
         }
     }
 
+    /// Queries the instance at `address`. One of another fleet counts as a node of another cluster.
+    pub(super) async fn query(&self, address: &str, timeout: Duration) -> Result<Answer, ExtensionError> {
+        let Inner { node, seeds, is_leaving, .. } = &*self.inner;
+        let snapshot = node.layout_manager.snapshot();
+        let host = snapshot.as_ref().filter(|snapshot| snapshot.is_guest()).map(|snapshot| snapshot.newest().cluster());
+        let guest_of = host.map(|cluster| Bytes::copy_from_slice(cluster.as_bytes())).unwrap_or_default();
+        let query = QueryFleet { is_leaving: is_leaving.get(), seed_names: seeds.names(), guest_of };
+        let reply = node.peers.send_to_address(address, &query, timeout).await?;
+        let answer = Answer::decode(&reply).ok_or(ExtensionError::Unsupported)?;
+        let is_known = snapshot.is_some_and(|snapshot| {
+            snapshot.newest().member_by_store(answer.store).is_some()
+                || answer.report.history.is_some_and(|history| history.cluster == snapshot.newest().cluster())
+        });
+        // Different names for the same instances are one fleet, for example while a deploy renames its Service.
+        if is_known
+            || reply.addresses.is_empty()
+            || seeds.leads_only_to(&reply.addresses, &node.peers.hello().peer_address)
+        {
+            return Ok(answer);
+        }
+        Err(CallError::OtherCluster("it has other seed names, which list other instances".into()).into())
+    }
+
     async fn probe(&self, address: &str) -> Probed {
-        let query = QueryFleet { is_leaving: self.inner.is_leaving.get() };
-        match self.inner.node.peers.send_to_address(address, &query, QUERY_TIMEOUT).await {
-            Ok(reply) => Answer::decode(&reply).map_or(Probed::Silent, Probed::Answered),
+        match self.query(address, QUERY_TIMEOUT).await {
+            Ok(answer) => Probed::Answered(answer),
             Err(ExtensionError::Call(CallError::OtherCluster(_))) => Probed::Vacant,
             Err(ExtensionError::Call(error)) if error.found_no_listener() => Probed::Vacant,
             Err(_) if self.inner.node.env.buggify.injects(Bug::SilenceIsGone) => Probed::Vacant,
@@ -134,7 +205,7 @@ impl Fleet {
     }
 
     fn record(&self, snapshot: &LayoutSnapshot, history: History, results: &BTreeMap<&str, Probed>, began: Mono) {
-        let Inner { node, seeds, survey, majority_at, .. } = &*self.inner;
+        let Inner { node, seeds, survey, majority_at, is_needed, .. } = &*self.inner;
         let now = node.env.clock.now();
         let mut survey = survey.lock();
         let mut reports = Reports::new();
@@ -170,16 +241,35 @@ impl Fleet {
             let is_unlisted = listed.as_ref().is_some_and(|all| !all.contains(&member.peer_address));
             own.missing.insert(member.store, Absence { duration, is_gone: *is_vacated || is_unlisted });
         }
+        let has_silent_member = own.missing.values().any(|absence| !absence.is_gone && absence.duration >= CUT_AFTER);
+        own.is_cut_off = has_silent_member && !can_spare(snapshot.view(), &own.missing.keys().copied().collect());
+        let this_side = || running().map(|member| member.store).collect();
+        is_needed
+            .store(!has_majority && own.is_cut_off && !can_spare(snapshot.view(), &this_side()), Ordering::Release);
+        survey
+            .copies
+            .retain(|copy| snapshot.chain.live().iter().any(|layout| layout.member_by_store(copy.source).is_some()));
+        own.copies.clone_from(&survey.copies);
         survey.missing_since.retain(|store, _| own.missing.contains_key(store));
         survey.leaving.retain(|store| snapshot.newest().member_by_store(*store).is_some());
         reports.insert(snapshot.me, own);
         survey.reports = reports;
     }
 
-    fn reason_to_rejoin(&self, history: &History, reports: &[&Report]) -> Option<&'static str> {
+    fn reason_to_rejoin(
+        &self,
+        snapshot: &LayoutSnapshot,
+        history: &History,
+        reports: &[&Report],
+    ) -> Option<&'static str> {
         let Inner { node, survey, options, joiners, .. } = &*self.inner;
         if reports.iter().any(|report| report.has_removed_caller && !report.is_from_other_history(history)) {
             return Some("the other members have removed this node from the fleet");
+        }
+        let overdue =
+            || self.own_report().missing.values().filter(|absence| absence.duration >= options.fence_after()).count();
+        if snapshot.is_guest() && overdue() == snapshot.newest().members().len() {
+            return Some("no member answers this guest any more");
         }
         let now = node.env.clock.now();
         let is_isolated = self.time_without_majority() >= options.fence_after();

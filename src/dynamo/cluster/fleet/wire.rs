@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::platform::transport::messages::fleet::{FleetReply, MissingMember, WireHistory};
+use crate::platform::transport::messages::fleet::{FleetReply, MissingMember, WireCopy, WireHistory};
 use crate::protocol::ring::fleet::rules::{Absence, Report};
-use crate::protocol::ring::fleet::{FleetState, History, LossMark};
+use crate::protocol::ring::fleet::{FleetState, History, LossMark, RegionalCopy};
 use crate::protocol::types::{ClusterId, StoreId, Wall};
 
 /// A report and its sender.
@@ -18,7 +18,11 @@ pub(super) struct Answer {
 
 impl Answer {
     pub(super) fn encode(&self) -> FleetReply {
-        let Report { history, has_majority, has_removed_caller, missing } = &self.report;
+        let Report { history, has_majority, has_removed_caller, missing, is_cut_off, copies } = &self.report;
+        let encode_copy = |copy: &RegionalCopy| WireCopy {
+            source: Bytes::copy_from_slice(copy.source.as_bytes()),
+            layout: copy.layout,
+        };
         let encode_absence = |(store, absence): (&StoreId, &Absence)| MissingMember {
             store: Bytes::copy_from_slice(store.as_bytes()),
             missing_ms: u64::try_from(absence.duration.as_millis()).unwrap_or(u64::MAX),
@@ -31,6 +35,9 @@ impl Answer {
             has_majority: *has_majority,
             has_removed_caller: *has_removed_caller,
             missing: missing.iter().map(encode_absence).collect(),
+            addresses: Vec::new(),
+            is_cut_off: *is_cut_off,
+            copies: copies.iter().map(encode_copy).collect(),
         }
     }
 
@@ -38,6 +45,10 @@ impl Answer {
         let decode_absence = |member: &MissingMember| {
             let absence = Absence { duration: Duration::from_millis(member.missing_ms), is_gone: member.is_gone };
             Some((StoreId::from_slice(&member.store)?, absence))
+        };
+        let store = StoreId::from_slice(&reply.store)?;
+        let decode_copy = |copy: &WireCopy| {
+            Some(RegionalCopy { holder: store, source: StoreId::from_slice(&copy.source)?, layout: copy.layout })
         };
         let report = Report {
             history: match &reply.history {
@@ -47,8 +58,10 @@ impl Answer {
             has_majority: reply.has_majority,
             has_removed_caller: reply.has_removed_caller,
             missing: reply.missing.iter().map(decode_absence).collect::<Option<_>>()?,
+            is_cut_off: reply.is_cut_off,
+            copies: reply.copies.iter().filter_map(decode_copy).collect(),
         };
-        Some(Self { store: StoreId::from_slice(&reply.store)?, is_leaving: reply.is_leaving, report })
+        Some(Self { store, is_leaving: reply.is_leaving, report })
     }
 }
 

@@ -56,7 +56,9 @@ impl Sender {
         let unknown = || RefusalReply::new(RefusalCode::Layout, format!("this node lacks layout {}", self.layout));
         let snapshot = coordinator.inner.layout_manager.snapshot().ok_or_else(unknown)?;
         let layout = snapshot.chain.layouts().iter().find(|layout| layout.version() == self.layout);
-        let remote = layout.and_then(|layout| layout.region_of(self.store)).ok_or_else(unknown)?;
+        let listed = layout.and_then(|layout| layout.region_of(self.store));
+        let guest = listed.is_none().then(|| coordinator.inner.peers.guests().get(self.store)).flatten();
+        let remote = listed.or(guest.as_ref().map(|guest| guest.region.as_str())).ok_or_else(unknown)?;
         let local = snapshot.region();
         if remote != local {
             let detail =
@@ -277,6 +279,13 @@ impl Coordinator {
     /// Locates the object and checks that this node can coordinate it. A forwarded operation is never forwarded again.
     pub(crate) fn locate_as_owner(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
         let located = self.locate_target(target)?;
+        if located.snapshot.newest().is_closed(&located.id.bucket, located.place.partition) {
+            // The sender has not seen the loss yet, and would pass on whatever is left.
+            return Err(RefusalReply::new(
+                RefusalCode::Layout,
+                "the fleet has closed the key's partition after a data loss",
+            ));
+        }
         if self.is_synced_owner(&located) {
             return Ok(located);
         }

@@ -20,7 +20,7 @@ pub(crate) struct ResolvedTarget {
 }
 
 impl Coordinator {
-    /// Returns the layout snapshot if the sender is a member of a live layout.
+    /// Returns the layout snapshot if the sender is a member of a live layout, or a guest.
     pub(crate) fn check_sender(&self, from: &Hello) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
@@ -29,7 +29,9 @@ impl Coordinator {
             let detail = "the sender was permanently removed from the cluster; stop it and empty its data directory";
             return Err(RefusalReply::new(RefusalCode::Ended, detail));
         }
-        if snapshot.chain.live().iter().all(|layout| layout.member_by_store(from.store).is_none()) {
+        if snapshot.chain.live().iter().all(|layout| layout.member_by_store(from.store).is_none())
+            && !self.inner.peers.guests().contains(from.store)
+        {
             return Err(RefusalReply::new(
                 RefusalCode::NotOwner,
                 "the sender is not a member of any live layout known to this node",

@@ -1,4 +1,4 @@
-//! The query that each member of a fleet sends to all instances that it knows of.
+//! The messages between the instances of a fleet.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,6 +11,12 @@ pub(crate) struct QueryFleet {
     /// Whether the caller is handing over its data.
     #[prost(bool, tag = "1")]
     pub(crate) is_leaving: bool,
+    /// The caller's seeds that are names.
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) seed_names: Vec<String>,
+    /// The ID of the cluster whose guest the caller is, or empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) guest_of: Bytes,
 }
 
 /// Reply to [`QueryFleet`].
@@ -29,6 +35,22 @@ pub(crate) struct FleetReply {
     pub(crate) has_removed_caller: bool,
     #[prost(message, repeated, tag = "6")]
     pub(crate) missing: Vec<MissingMember>,
+    /// All addresses that the instance takes for those of its fleet. Empty unless its seed names are others than the caller's.
+    #[prost(string, repeated, tag = "7")]
+    pub(crate) addresses: Vec<String>,
+    #[prost(bool, tag = "8")]
+    pub(crate) is_cut_off: bool,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) copies: Vec<WireCopy>,
+}
+
+/// The sender and layout of a [`ConfirmCopy`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WireCopy {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) source: Bytes,
+    #[prost(uint64, tag = "2")]
+    pub(crate) layout: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -63,4 +85,16 @@ impl Extension for QueryFleet {
     const NAME: &'static str = "fleet.report";
     const MEMBERS_ONLY: bool = false;
     type Reply = FleetReply;
+}
+
+/// Tells a member that it has all data that it shares with the caller, which accepts no more writes.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ConfirmCopy {
+    #[prost(uint64, tag = "1")]
+    pub(crate) layout: u64,
+}
+
+impl Extension for ConfirmCopy {
+    const NAME: &'static str = "fleet.copied";
+    type Reply = ();
 }

@@ -3,9 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{History, LossMark, Removal, RemovalKind, is_safe_to_remove};
+use super::scope::Casualties;
+use super::{History, LossMark, LossScope, RegionalCopy, Removal, RemovalKind};
 use crate::protocol::ring::{Chain, ChainView};
 use crate::protocol::types::StoreId;
+
+/// Longest times for which a member that is gone, or only silent, can hold up another that is stopping.
+const URGENT_IF_GONE: Duration = Duration::from_secs(2);
+pub(crate) const URGENT_IF_SILENT: Duration = Duration::from_secs(20);
 
 /// One node's observation of a member that does not answer from the same history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +28,9 @@ pub(crate) struct Report {
     pub(crate) has_majority: bool,
     pub(crate) has_removed_caller: bool,
     pub(crate) missing: BTreeMap<StoreId, Absence>,
+    /// Whether some members are silent, and the fleet cannot do without those that are missing.
+    pub(crate) is_cut_off: bool,
+    pub(crate) copies: Vec<RegionalCopy>,
 }
 
 /// The reports of the members that answer from this node's history, including its own.
@@ -58,6 +66,22 @@ pub(crate) struct RemovalInputs<'a> {
     pub(crate) remove_after: Duration,
     /// The members that are known to lack data.
     pub(crate) unsynced: &'a BTreeSet<StoreId>,
+    /// Whether a member is stopping, and so cannot wait for long.
+    pub(crate) is_urgent: bool,
+}
+
+impl RemovalInputs<'_> {
+    fn scope(&self, view: ChainView<'_>, removed: &BTreeSet<StoreId>, kind: RemovalKind) -> LossScope {
+        let copies: Vec<_> = self.reports.values().flat_map(|report| &report.copies).copied().collect();
+        Casualties { view, removed, unsynced: self.unsynced, copies: &copies, is_forced: kind == RemovalKind::Forced }
+            .scope()
+    }
+}
+
+/// Returns whether the other members have a majority and every quorum write without `stores`.
+pub(crate) fn can_spare(view: ChainView<'_>, stores: &BTreeSet<StoreId>) -> bool {
+    let casualties = Casualties { view, removed: stores, unsynced: &BTreeSet::new(), copies: &[], is_forced: false };
+    is_majority(view.chain, |voter| !stores.contains(&voter)) && casualties.scope().closes_nothing()
 }
 
 /// Returns the removal that this node should propose or force now, if any.
@@ -71,7 +95,12 @@ pub(crate) fn next_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>) -> Opt
     } else if own.has_majority {
         agreed_removal(view, seen, &missing)
     } else {
-        must_force(view, seen, &missing).then_some(Removal { stores: missing, kind: RemovalKind::Forced })
+        let kind = RemovalKind::Forced;
+        must_force(view, seen, &missing).then(|| Removal {
+            scope: Some(seen.scope(view, &missing, kind)),
+            stores: missing,
+            kind,
+        })
     }
 }
 
@@ -87,17 +116,21 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
     let gone = agreed(&|absence| absence.is_gone);
     // A dead joiner holds up every other change, and has acknowledged no write alone.
     let dead_joiners = gone.iter().filter(|store| view.chain.newest().is_non_voter(**store));
-    let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).copied().collect();
+    let urgent = agreed(&|absence| {
+        seen.is_urgent && absence.duration >= if absence.is_gone { URGENT_IF_GONE } else { URGENT_IF_SILENT }
+    });
+    let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).chain(&urgent).copied().collect();
     // The members of a cut region fall due one by one, and without the others no change could finish.
-    if !due.is_empty() && is_safe_to_remove(view, missing, seen.unsynced) {
-        return Some(Removal { stores: due, kind: RemovalKind::Safe });
+    if !due.is_empty() && seen.scope(view, missing, RemovalKind::Lossy).closes_nothing() {
+        return Some(Removal { stores: due, kind: RemovalKind::Safe, scope: None });
     }
     let stores = &overdue & &gone;
     if stores.is_empty() {
         return None;
     }
-    let kind = if is_safe_to_remove(view, &stores, seen.unsynced) { RemovalKind::Safe } else { RemovalKind::Lossy };
-    Some(Removal { stores, kind })
+    let scope = seen.scope(view, &stores, RemovalKind::Lossy);
+    let kind = if scope.closes_nothing() { RemovalKind::Safe } else { RemovalKind::Lossy };
+    Some(Removal { stores, kind, scope: Some(scope) })
 }
 
 /// Returns whether the survivors are no majority, agree that all others are gone, and have no lower ID than this node.

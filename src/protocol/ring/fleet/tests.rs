@@ -23,7 +23,8 @@ fn removal(chain: &Chain, survivors: &[u128], absence: Absence) -> Option<Remova
     let me = *survivors.first().unwrap();
     let is_majority = has_majority(chain, me, &reports);
     reports.values_mut().for_each(|report| report.has_majority = is_majority);
-    let seen = RemovalInputs { reports: &reports, remove_after: REMOVE_AFTER, unsynced: &BTreeSet::new() };
+    let seen =
+        RemovalInputs { reports: &reports, remove_after: REMOVE_AFTER, unsynced: &BTreeSet::new(), is_urgent: false };
     next_removal(ChainView { chain, trackers: &Trackers::default(), me }, &seen)
 }
 
@@ -66,4 +67,37 @@ fn forced_layout_starts_a_closed_branch_that_survives_encoding() {
     forced.push(accept_loss(&forced).unwrap()).unwrap();
     assert!(!history(&forced).state.is_lost() && history(&forced).may_lack_writes_of(&history(&before)));
     assert!(report(&forced).wins_over(&history(&before), true));
+}
+
+#[test]
+fn loss_closes_exactly_the_partitions_that_have_lost_a_majority_and_a_second_loss_adds_to_them() {
+    let bucket = crate::protocol::types::Bucket::new("any").unwrap();
+    let closed = |chain: &Chain| -> BTreeSet<_> {
+        chain.newest().grid().partitions().filter(|partition| chain.newest().is_closed(&bucket, *partition)).collect()
+    };
+    let all = [1, 2, 3, 4, 5, 6, 7];
+    let before = fleet(&all);
+    let mut partial_losses = 0;
+    for count in 1..all.len() {
+        let survivors = &all[..count];
+        let is_lost = |partition: &_| {
+            let owners = before.newest().owner_stores(&bucket, *partition);
+            owners.filter(|owner| survivors.iter().any(|number| store(*number) == *owner)).count() < 2
+        };
+        let mut after = Chain::decode(&apply(&before, &removal(&before, survivors, GONE).unwrap()).encode()).unwrap();
+        assert_eq!(closed(&after), before.newest().grid().partitions().filter(is_lost).collect());
+        if after.newest().loss_scope().is_none() {
+            continue;
+        }
+        partial_losses += 1;
+        after.drop_before(after.newest().version());
+        for fewer in 1..count {
+            assert!(
+                closed(&apply(&after, &removal(&after, &all[..fewer], GONE).unwrap())).is_superset(&closed(&after))
+            );
+        }
+        assert!(mark_loss(&after).unwrap().closes_all_stores());
+        assert_eq!(accept_loss(&after).unwrap().closed_partitions(None), 0);
+    }
+    assert!(partial_losses > 0);
 }

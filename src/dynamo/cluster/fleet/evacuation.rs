@@ -1,0 +1,132 @@
+//! Copies a stopping member's data to the other replicas in its region, when a cut keeps the layout from changing.
+//!
+//! The member first stops acknowledging writes. Each receiver reports its complete copy, so that the member's later
+//! removal counts as no loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::warn;
+
+use super::Fleet;
+use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
+use crate::dynamo::peers::ExtensionError;
+use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
+use crate::platform::env::join::join_all;
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::fleet::ConfirmCopy;
+use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Target, Write, Writes};
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::movers::stored_placements;
+use crate::protocol::types::{Bucket, PartitionId, StoreId};
+
+const PAGE_BYTES: usize = 256 << 10;
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error(transparent)]
+    Read(#[from] ReplicaError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Confirm(#[from] ExtensionError),
+    #[error("the member refused a write")]
+    Refused,
+}
+
+pub(crate) struct Evacuation<'a> {
+    node: &'a NodeContext,
+    snapshot: Arc<LayoutSnapshot>,
+    /// The members of this region that answer and stay.
+    receivers: Vec<StoreId>,
+}
+
+impl<'a> Evacuation<'a> {
+    pub(crate) fn plan(fleet: &'a Fleet) -> Option<Self> {
+        let node = &fleet.inner.node;
+        let snapshot = node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
+        let mut receivers = fleet.answering_in_region(&snapshot);
+        receivers.retain(|store| !fleet.is_leaving(*store));
+        Some(Self { node, snapshot, receivers })
+    }
+
+    /// Returns whether every write on this node has a receiver.
+    pub(crate) fn is_complete(&self) -> bool {
+        let live = self.snapshot.chain.live();
+        let is_covered = |partition, bucket: &Option<Bucket>| {
+            let sets = live.iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
+            sets.filter(|set| set.contains(self.snapshot.me))
+                .all(|set| set.stores().any(|store| self.receivers.contains(&store)))
+        };
+        let partitions = || self.snapshot.newest().grid().partitions();
+        self.node.replica.hints().quorum_counted() == 0
+            && stored_placements(live).iter().all(|bucket| partitions().all(|partition| is_covered(partition, bucket)))
+    }
+
+    /// Copies the data, and returns whether all of it has reached a receiver. This node must accept no more writes.
+    pub(crate) async fn run(mut self) -> bool {
+        let copies: Vec<_> = self.receivers.iter().map(|receiver| self.copy_to(*receiver)).collect();
+        let results = join_all(copies).await;
+        for (receiver, result) in std::mem::take(&mut self.receivers).into_iter().zip(results) {
+            match result {
+                Ok(()) => self.receivers.push(receiver),
+                Err(error) => {
+                    warn!(member = self.snapshot.chain.name(receiver), %error, "cannot copy this node's data to a member")
+                }
+            }
+        }
+        self.is_complete()
+    }
+
+    async fn copy_to(&self, receiver: StoreId) -> Result<(), CopyError> {
+        let replica = &self.node.replica;
+        let buckets = stored_placements(self.snapshot.chain.live());
+        for partition in self.snapshot.newest().grid().partitions() {
+            let is_shared = buckets.iter().any(|bucket| self.shares(receiver, partition, bucket.as_ref()));
+            let mut next = is_shared.then(Bytes::new);
+            while let Some(after) = next {
+                let epoch = replica.epoch(partition).0;
+                let page = replica.page(partition, after, PAGE_BYTES, Inventory::default()).await?;
+                let to_write = |(stored, record): (Bytes, Bytes)| {
+                    let (id, generation) = name_of(&stored)?;
+                    let is_current = generation == self.snapshot.newest().settings(&id.bucket).generation;
+                    let target =
+                        Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+                    (is_current && self.shares(receiver, partition, Some(&id.bucket))).then_some(Write {
+                        target,
+                        record,
+                        epoch,
+                        flush: false,
+                        repair: true,
+                    })
+                };
+                let writes: Vec<Write> = page.entries.into_iter().filter_map(to_write).collect();
+                for batch in writes.chunks(MAX_WRITES_PER_REQUEST) {
+                    self.send(receiver, batch.to_vec()).await?;
+                }
+                next = page.next;
+            }
+        }
+        let confirmation = ConfirmCopy { layout: self.snapshot.newest().version() };
+        Ok(self.node.peers.send(receiver, &confirmation, RPC_TIMEOUT).await?)
+    }
+
+    fn shares(&self, receiver: StoreId, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
+        let mut sets = self.snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket));
+        sets.any(|set| set.contains(self.snapshot.me) && set.contains(receiver))
+    }
+
+    async fn send(&self, receiver: StoreId, writes: Vec<Write>) -> Result<(), CopyError> {
+        let count = writes.len();
+        let older = self.snapshot.live().into_iter().rev().skip(1).collect();
+        let request = RequestBody::Writes(Writes { writes });
+        let reply =
+            self.node.peers.call_in(receiver, request, self.snapshot.newest().version(), older, RPC_TIMEOUT).await?;
+        let Some(ReplyBody::WrittenEach(batch)) = reply.tell else { return Err(CopyError::Refused) };
+        let replies = batch.each.into_iter().filter_map(|outcome| outcome.into_reply_body());
+        let stored = replies.filter(|reply| !matches!(reply, ReplyBody::Refused(_))).count();
+        if stored == count { Ok(()) } else { Err(CopyError::Refused) }
+    }
+}
