@@ -16,6 +16,11 @@
 //! | `TIER_PEER` | Address at which the other instances reach this one | `127.0.0.1:7500` |
 //! | `TIER_SEEDS` | DNS names or addresses of the instances, separated by commas | None: a fleet of one |
 //! | `TIER_REGION` | This instance's region | `default` |
+//! | `TIER_ZONE` | This instance's machine or rack. A key's replicas go to different zones | `default` |
+//! | `TIER_CLUSTER` | The fleet's name | `quorate` |
+//! | `TIER_MEMORY_MIB` | The memory budget | 256 |
+//! | `TIER_TLS` | A directory with `tls.crt`, `tls.key` and `ca.crt`, for TLS between the instances | None |
+//! | `TIER_TLS_NAME` | The name in that certificate | Each instance's address |
 //! | `TIER_SECRET` | The cluster secret, required unless `TIER_PEER` is a loopback address | None |
 //! | `TIER_REMOVE_AFTER` | Seconds after which a crashed instance is removed | 20 |
 //!
@@ -33,9 +38,11 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use futures_util::StreamExt as _;
+use quorate::changes::{ChangeCursor, ChangeOptions};
 use quorate::diagnostics::metrics_text;
 use quorate::options::NodeOptions;
-use quorate::{BucketHandle, HandleError, Json, Node};
+use quorate::{BucketHandle, Bytes, ErrorCode, HandleError, Json, Node};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -62,11 +69,12 @@ pub(crate) async fn main() -> AnyResult {
     let (stop_serving, stopped) = oneshot::channel::<()>();
     let server = axum::serve(listener, routes(service.clone())).with_graceful_shutdown(async { _ = stopped.await });
     let server = tokio::spawn(server.into_future());
-    let set_up = tokio::spawn(service.clone().set_up());
+    let background = tokio::spawn(service.clone().run_in_background());
+    tokio::spawn(service.node.events().for_each(async |event| eprintln!("{event:?}")));
     stop_signal.await;
 
     // Requests need the node, so they end first. Shutdown then hands this member's data to the others.
-    set_up.abort();
+    background.abort();
     drop(stop_serving);
     if timeout(DRAIN_TIMEOUT, server).await.is_err() {
         eprintln!("stopping with HTTP requests in flight");
@@ -81,10 +89,19 @@ async fn start_node() -> AnyResult<Node> {
         let seconds = seconds.parse().map_err(|_| "TIER_REMOVE_AFTER must be a number of seconds")?;
         options.fleet.remove_after = Duration::from_secs(seconds);
     }
+    if let Ok(directory) = env::var("TIER_TLS") {
+        options.tls.cert_file = Some(format!("{directory}/tls.crt").into());
+        options.tls.key_file = Some(format!("{directory}/tls.key").into());
+        options.tls.ca_file = Some(format!("{directory}/ca.crt").into());
+        options.tls.peer_name = env::var("TIER_TLS_NAME").ok();
+    }
+    let memory_mib = env::var("TIER_MEMORY_MIB").map_or(Ok(256), |text| text.parse::<usize>());
     let mut builder = Node::builder()
         .options(options)
         .ephemeral(true)
-        .memory(256 << 20)
+        .cluster_name(env::var("TIER_CLUSTER").unwrap_or_else(|_| "quorate".into()))
+        .memory(memory_mib.map_err(|_| "TIER_MEMORY_MIB must be a number")? << 20)
+        .zone(env::var("TIER_ZONE").unwrap_or_else(|_| "default".into()))
         .region(env::var("TIER_REGION").unwrap_or_else(|_| "default".into()))
         .peer_listen(env::var("TIER_PEER").unwrap_or_else(|_| "127.0.0.1:7500".into()))
         .seeds(env::var("TIER_SEEDS").unwrap_or_default().split_terminator(','));
@@ -115,6 +132,10 @@ struct Buckets {
     visitors: BucketHandle<Json<Names>>,
     /// Rendered pages, cached in each region.
     pages: BucketHandle<Json<String>>,
+    /// The status of each visitor who has sent one in the last few seconds.
+    online: BucketHandle,
+    /// The lock and the result of a job that runs on one instance at a time.
+    jobs: BucketHandle<Json<i64>>,
 }
 
 impl Buckets {
@@ -126,7 +147,23 @@ impl Buckets {
         let pages = node.open_bucket("pages")?.timeout(REQUEST_TIMEOUT).json();
         // The TTL bounds staleness when an invalidation cannot reach another region.
         pages.ensure(json!({"role": "cache", "ttl": "5s"})).await?;
-        Ok(Self { visitors, pages })
+        let online = node.open_bucket("online")?.timeout(REQUEST_TIMEOUT);
+        online.ensure(json!({"ttl": "3s", "changes": true, "r": "local_quorum", "w": "local_quorum"})).await?;
+        let jobs = node.open_bucket("jobs")?.timeout(REQUEST_TIMEOUT).json();
+        jobs.ensure(json!({"mode": "linearizable"})).await?;
+        Ok(Self { visitors, pages, online, jobs })
+    }
+
+    /// Counts the changes of status for as long as this instance has the lock, unless another has it.
+    async fn count_activity(&self) -> Result<(), HandleError> {
+        let Some(lock) = self.jobs.try_lock("counter", Duration::from_secs(10)).await? else { return Ok(()) };
+        let options = ChangeOptions::default().with_cursor(ChangeCursor::now()).with_limit(1000);
+        let mut pages = std::pin::pin!(self.online.changes(options).take_until(lock.lost()));
+        while let Some(page) = pages.next().await {
+            self.jobs.increment("activity", page?.changes.len() as i64).await?;
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
     }
 
     /// Reads a town's visitors. Concurrent writes leave siblings, whose union loses no name.
@@ -143,16 +180,17 @@ struct Service {
 }
 
 impl Service {
-    /// Opens the buckets, and retries while the fleet cannot create them.
-    async fn set_up(self) {
-        while self.buckets.get().is_none() {
-            match Buckets::open(&self.node).await {
-                Ok(buckets) => _ = self.buckets.set(buckets),
-                Err(error) => {
-                    eprintln!("cannot open the buckets yet: {error}");
-                    sleep(Duration::from_secs(1)).await;
-                }
+    /// Opens the buckets, and then competes for the job. Both are retried while the fleet is unavailable.
+    async fn run_in_background(self) {
+        loop {
+            let result = match self.buckets.get() {
+                None => Buckets::open(&self.node).await.map(|buckets| _ = self.buckets.set(buckets)),
+                Some(buckets) => buckets.count_activity().await.map_err(Into::into),
+            };
+            if let Err(error) = result {
+                eprintln!("retrying in a second: {error}");
             }
+            sleep(Duration::from_secs(1)).await;
         }
     }
 
@@ -169,6 +207,8 @@ fn routes(service: Service) -> Router {
     Router::new()
         .route("/towns/{town}", get(show_town))
         .route("/towns/{town}/visitors", get(list_visitors).post(add_visitor))
+        .route("/online/{name}", get(show_status).put(set_status).delete(clear_status))
+        .route("/activity", get(show_activity))
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(check_readiness))
         .route("/metrics", get(async |State(service): State<Service>| metrics_text(&service.node)))
@@ -203,13 +243,27 @@ async fn add_visitor(State(service): State<Service>, Path(town): Path<String>, n
     buckets.pages.delete(&town).await.map_err(reject)
 }
 
+async fn show_status(State(service): State<Service>, Path(name): Path<String>) -> Result<Bytes, Rejection> {
+    let status = service.buckets()?.online.get(&name).await.map_err(reject)?;
+    status.ok_or((StatusCode::NOT_FOUND, format!("{name} is offline\n")))
+}
+
+async fn set_status(State(service): State<Service>, Path(name): Path<String>, status: String) -> Result<(), Rejection> {
+    service.buckets()?.online.put(&name, status).await.map_err(reject)
+}
+
+async fn clear_status(State(service): State<Service>, Path(name): Path<String>) -> Result<(), Rejection> {
+    service.buckets()?.online.delete(&name).await.map_err(reject)
+}
+
+async fn show_activity(State(service): State<Service>) -> Result<String, Rejection> {
+    Ok(format!("{}\n", service.buckets()?.jobs.get("activity").await.map_err(reject)?.unwrap_or(0)))
+}
+
 /// Checks the node each time, because a member that was removed is not ready until it has rejoined.
 async fn check_readiness(State(service): State<Service>) -> Result<&'static str, Rejection> {
     service.buckets()?;
-    match timeout(Duration::from_millis(100), service.node.wait_until_ready()).await {
-        Ok(Ok(())) => Ok("ok\n"),
-        _ => Err(not_ready()),
-    }
+    if service.node.is_ready() { Ok("ok\n") } else { Err(not_ready()) }
 }
 
 fn not_ready() -> Rejection {
@@ -217,8 +271,10 @@ fn not_ready() -> Rejection {
 }
 
 fn reject(error: HandleError) -> Rejection {
-    match error {
-        HandleError::InvalidKey(_) => (StatusCode::BAD_REQUEST, format!("{error}\n")),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-    }
+    let status = match &error {
+        HandleError::InvalidKey(_) => StatusCode::BAD_REQUEST,
+        HandleError::Kv(error) if error.code == ErrorCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, format!("{error}\n"))
 }

@@ -58,6 +58,11 @@ spec:
               value: regional-tier-peers:7402
             - name: TIER_REGION
               value: eu
+            # Puts a key's replicas on different machines, so that the loss of one machine loses no write.
+            - name: TIER_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             - name: TIER_SECRET
               valueFrom:
                 secretKeyRef:

@@ -437,6 +437,7 @@ fn fleet_seed_lists_every_pod_at_its_peer_address() {
     assert_eq!(seed_port, port_of("peer").to_string(), "a headless service does not map ports");
     assert_eq!(value_of("TIER_PEER"), format!("$(POD_IP):{seed_port}"));
     assert_eq!(port_of("http"), port(value_of("TIER_HTTP")));
+    assert_eq!(entry(&container["env"], "TIER_ZONE")["valueFrom"]["fieldRef"]["fieldPath"], "spec.nodeName");
     // Kubernetes expands $(POD_IP) only in entries after its definition.
     assert_eq!(container["env"][0]["name"], "POD_IP");
     assert_eq!(container["env"][0]["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
