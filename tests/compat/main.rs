@@ -18,6 +18,7 @@ mod api_0_5_0;
 #[rustfmt::skip]
 mod api_0_6_0;
 mod cache_upgrade;
+mod fleet_upgrade;
 mod format_2_data;
 mod format_2_upgrade;
 mod format_3_data;

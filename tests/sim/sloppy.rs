@@ -38,7 +38,13 @@ pub(crate) async fn start_cluster(
     setup: Setup,
     configure: impl Fn(usize, &mut Config) + Copy + Send + 'static,
 ) -> Cluster {
-    let cluster = Cluster::new(time, setup);
+    start_machines(Cluster::new(time, setup), configure).await
+}
+
+pub(crate) async fn start_machines(
+    cluster: Cluster,
+    configure: impl Fn(usize, &mut Config) + Copy + Send + 'static,
+) -> Cluster {
     (0..cluster.len()).for_each(|machine| cluster.configure(machine, move |config| configure(machine, config)));
     cluster.start_all().await;
     assert!(cluster.wait_until_healthy(60 * SECOND).await, "{:?}", cluster.health_problems());

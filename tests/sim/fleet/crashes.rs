@@ -118,3 +118,19 @@ fn member_crashes_while_another_joins() {
 fn joiner_crashes() {
     assert_crash_during_a_join_is_survived(3);
 }
+
+#[test]
+fn stopping_member_outwaits_a_silent_one_which_is_fenced_by_then() {
+    assert_holds(Setup { remove_after: 600 * SECOND, ..Setup::default() }, async |fleet| {
+        let instances = fleet.found(4).await?;
+        let load = Load::start(fleet);
+        fleet.isolate(&instances[..1]);
+        fleet.stop(&instances[3]).await?;
+        let weak = instances[0].store.level(quorate::Level::One);
+        for key in 0..16 {
+            ensure!(weak.put(&key.to_string(), "value").await.is_err(), "the removed member acknowledged a write");
+        }
+        fleet.heal();
+        check_recovery(fleet, &load).await
+    });
+}

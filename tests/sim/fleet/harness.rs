@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::{Blocking, Buggify, Clock, Entropy, Env, Tasks};
-use quorate::kv::admin::NodeView as _;
+use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::node::{Config, NodeOptions, OnDataLoss};
 use quorate::sim::net::{CrashKind, Link, SimNet};
 use quorate::sim::time::{SimClock, SimTime};
@@ -114,6 +114,10 @@ impl Process {
 
     pub(super) fn has_warning(&self, code: &str) -> bool {
         self.node.status().attention.iter().any(|warning| warning.code == code)
+    }
+
+    pub(super) fn pause_worker(&self, name: &str) {
+        self.node.steer(name, WorkerCommand::Pause).unwrap();
     }
 
     fn describe(&self) -> String {

@@ -136,6 +136,19 @@ impl Load {
         Ok(())
     }
 
+    /// Checks that each acknowledged write is readable unless its partition is closed.
+    pub(super) async fn check_open_partitions(&self) -> Checked {
+        let keys = self.log().acknowledged.clone();
+        for (key, instance) in keys.iter().zip(self.fleet.instances().iter().cycle()) {
+            let read = instance.store.get(key).await;
+            ensure!(
+                is_data_lost(&read) || matches!(&read, Ok(Some(value)) if value == key),
+                "hidden loss: {key} gave {read:?}"
+            );
+        }
+        Ok(())
+    }
+
     /// Checks that no request was refused with `data_lost`.
     pub(super) fn check_no_loss_reported(&self) -> Checked {
         let reports = self.log().loss_reports;

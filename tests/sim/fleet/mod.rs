@@ -14,17 +14,21 @@ macro_rules! ensure {
 }
 
 mod bootstrap;
+mod caches;
 mod checks;
 mod crashes;
 mod cuts;
 mod deploys;
+mod events;
 mod growth;
 mod harness;
 mod load;
 mod losses;
 mod meetings;
+mod memory;
 mod network;
 mod random;
+mod regions;
 
 use self::harness::{Fleet, Setup};
 use crate::random_faults::log_if_requested;

@@ -167,6 +167,9 @@ async fn any_faults(fleet: &Fleet) -> Checked {
 async fn check_outcome(fleet: &Fleet, load: &Load) -> Checked {
     fleet.settle().await?;
     if check_unmarked(fleet).is_err() {
+        // A process that has just rejoined may have yet to record the loss that it knows of.
+        fleet.time.sleep(2 * SECOND).await;
+        load.check_open_partitions().await?;
         load.excuse_earlier_writes();
         accept_loss(fleet, &fleet.instances()[0]).await?;
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::check::Rule;
+use super::fleet::FleetFault;
 use super::history::{Source, Timing};
 use super::plan::{Kind, Reshaping};
 use crate::link_faults::LinkFaultKind;
@@ -50,6 +51,8 @@ pub(super) enum Event {
     QueryFailed,
     QueriedAfterPurge,
     QueriedWithNewMember,
+    Deployed(FleetFault),
+    GuestServed,
 }
 
 #[derive(Default)]
@@ -115,6 +118,22 @@ impl Coverage {
                 Event::Stranded,
                 Event::Expired,
             ]);
+        }
+        expected.retain(|event| self.total(*event) == 0);
+        expected
+    }
+
+    /// Like [`Self::missing`], for the plans that run in a fleet.
+    pub(super) fn missing_for_fleets(&self, seeds: u64) -> Vec<Event> {
+        use FleetFault::{Crash, Cut, Pause, RegionCut};
+        let mut expected = Vec::new();
+        if seeds >= 4 {
+            expected.extend([Event::Kept(Source::Get), Event::Removed(Source::Get)]);
+        }
+        if seeds >= 100 {
+            expected.extend([Crash, Cut, Pause, RegionCut].map(Event::Deployed));
+            expected.extend(Kind::ALL.map(Event::Acknowledged));
+            expected.extend([Event::GuestServed, Event::TombstoneCollected, Event::Committed, Event::MirrorCompared]);
         }
         expected.retain(|event| self.total(*event) == 0);
         expected

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join3;
 use quorate::env::{Entropy, Tasks};
 use quorate::node::Config;
-use quorate::sim::cluster::{NodeWrappers, Setup};
+use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::{SimFault, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
 use quorate::sim::net::{CrashKind, Link};
@@ -19,7 +19,7 @@ use super::check::Assumptions;
 use super::coverage::Event;
 use super::plan::{LENGTH, Plan, REMOTE_MACHINES, REMOTE_REGION};
 use super::run::Run;
-use crate::sloppy::{SECOND, start_cluster};
+use crate::sloppy::{SECOND, start_machines};
 use crate::sweep::{pick, up_to};
 use crate::world::World;
 
@@ -36,7 +36,13 @@ pub(super) async fn start(time: SimTime, seed: u64, plan: &Plan, broken: Option<
             config.node.region = REMOTE_REGION.into();
         }
     };
-    let build = async |wraps| start_cluster(time, Setup { wraps, ..setup }, place).await;
+    let build = async |wraps| {
+        let cluster = Cluster::new(time, Setup { wraps, ..setup });
+        if plan.fleet.is_some() {
+            cluster.run_as_fleet(super::fleet::configure);
+        }
+        start_machines(cluster, place).await
+    };
     World::built_by(time, NodeWrappers { broken, ..NodeWrappers::default() }, build).await
 }
 

@@ -3,13 +3,14 @@
 //! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`], [`queries`]
 //! and a [`feed`] consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must
 //! come to [`rest`], and each bucket's [`history`] must pass the [`check`]. In plans whose faults [`overlap`] with a wrong
-//! clock, further operators check the [`settings`].
+//! clock, further operators check the [`settings`]. Other plans run in a [`fleet`].
 
 mod check;
 mod clients;
 mod coverage;
 mod faults;
 mod feed;
+mod fleet;
 mod history;
 mod items;
 mod multi_key;
@@ -75,6 +76,12 @@ fn no_seed_has_a_wrong_query_among_lagging_replicas() {
 fn no_seed_loses_a_write_or_a_setting_when_faults_overlap() {
     let (count, coverage) = sweep(Plan::with_overlaps, quick_or_full(4, 500));
     assert_eq!(coverage.missing_for_overlaps(count), [], "the runs never exercised these");
+}
+
+#[test]
+fn no_seed_loses_a_write_in_a_fleet() {
+    let (count, coverage) = sweep(Plan::in_fleet, quick_or_full(4, 300));
+    assert_eq!(coverage.missing_for_fleets(count), [], "the runs never exercised these");
 }
 
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.

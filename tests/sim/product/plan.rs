@@ -7,6 +7,7 @@ use quorate::Bucket;
 use quorate::env::Entropy;
 use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
 
+use super::fleet::{FleetFault, FleetPlan};
 use super::overlap;
 use crate::link_faults::{LinkFault, LinkFaultKind};
 use crate::sloppy::SECOND;
@@ -177,6 +178,7 @@ pub(super) struct Plan {
     pub(super) has_overlaps: bool,
     /// The time until which operators change the settings of a further bucket.
     pub(super) changes_settings_until: Option<Duration>,
+    pub(super) fleet: Option<FleetPlan>,
 }
 
 impl Plan {
@@ -234,6 +236,20 @@ impl Plan {
         plan
     }
 
+    /// Returns a plan whose members are a fleet.
+    pub(super) fn in_fleet(seed: u64) -> Self {
+        let entropy = &Entropy::seeded(seed ^ 0x0066_6c65_6574);
+        let mut plan = Self::of(seed).without_outages();
+        let fault = pick(entropy, &[FleetFault::Crash, FleetFault::Pause, FleetFault::Cut]);
+        let fault = if plan.has_regions { FleetFault::RegionCut } else { fault };
+        // Where the grace period is long, only pressure can cause a GC round.
+        let has_pressure = !plan.has_gc && !plan.has_regions && entropy.chance(0.4);
+        plan.fleet = Some(FleetPlan { fault, has_pressure });
+        plan.schedule.options.kinds.clear();
+        plan.buckets.truncate(4);
+        plan
+    }
+
     /// Keeps only the faults of lagging replicas and delayed builds, so that a run is short and most requests succeed.
     pub(super) fn without_outages(mut self) -> Self {
         self.schedule.events.clear();
@@ -282,6 +298,7 @@ impl Plan {
             has_lagging_replicas: false,
             has_overlaps: false,
             changes_settings_until: None,
+            fleet: None,
         };
         // The faults that lose a copy are safe only while the other owners stay.
         let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);
@@ -318,7 +335,9 @@ impl Plan {
 
     /// Returns whether members or their labels change while the clients run.
     pub(super) fn changes_members(&self) -> bool {
-        self.has_churn || self.reshaping.is_some_and(|reshaping| reshaping != Reshaping::RegionBeforehand)
+        self.has_churn
+            || self.fleet.is_some()
+            || self.reshaping.is_some_and(|reshaping| reshaping != Reshaping::RegionBeforehand)
     }
 
     pub(super) fn has_fault(&self, kinds: &[SimFaultKind]) -> bool {
@@ -363,7 +382,9 @@ fn fault_profile(entropy: &Entropy, nodes: usize, has_churn: bool) -> Profile {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, has_regions, distance, has_churn, has_gc, schedule, .. } = self;
-        if self.has_overlaps {
+        if let Some(fleet) = self.fleet {
+            writeln!(f, "{fleet:?}")?;
+        } else if self.has_overlaps {
             writeln!(f, "{:?}", schedule.events)?;
         } else {
             writeln!(f, "{}", schedule.options)?;

@@ -19,6 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Makes the change that precedes the faults and the clients, if the plan has one.
 pub(super) async fn prepare(run: &Run<'_>) -> Result<(), String> {
+    if let Some(plan) = run.plan.fleet {
+        return super::fleet::prepare(run, plan).await.map_err(|error| error.to_string());
+    }
     if run.plan.reshaping == Some(Reshaping::RegionBeforehand) {
         change_region(run).await?;
         run.cluster.time().sleep(2 * SECOND).await;
@@ -29,6 +32,9 @@ pub(super) async fn prepare(run: &Run<'_>) -> Result<(), String> {
 
 /// Makes the change that runs beside the faults and the clients, if the plan has one.
 pub(super) async fn perform(run: &Run<'_>) -> Result<(), String> {
+    if let Some(plan) = run.plan.fleet {
+        return super::fleet::operate(run, plan).await;
+    }
     // A member rightly refuses to leave with stranded keys, which the operator exports only after the faults.
     reshape(run).await.or_else(|error| if error.contains("would take the stranded keys") { Ok(()) } else { Err(error) })
 }

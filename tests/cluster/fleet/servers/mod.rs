@@ -1,8 +1,11 @@
 //! Fleets of `quorate server` processes.
 
+mod confinement;
 mod data_loss;
 mod lifecycle;
+mod memory;
 mod settings;
+mod startup;
 
 use std::path::Path;
 
@@ -89,17 +92,26 @@ async fn request(method: &str, url: &str, body: &str) -> Response {
     Response { status: response.status().as_u16(), body: response.text().await.unwrap() }
 }
 
-/// Starts a fleet with further settings, and waits until every member is ready.
-async fn start_fleet(size: usize, root: &Path, settings: &[(&str, &str)]) -> Vec<Member> {
+fn configure_fleet(size: usize, root: &Path, settings: &[(&str, &str)]) -> Vec<Member> {
     let mut members: Vec<Member> = Server::cluster(size, root).into_iter().map(Member::new).collect();
     for member in &mut members {
         for (key, value) in settings {
             member.server.set(key, value);
         }
-        member.server.start();
     }
-    for member in &members {
-        member.wait_for_members(size).await;
+    members
+}
+
+/// Starts the members, and waits until all are ready.
+async fn start_all(members: &mut [Member]) {
+    members.iter_mut().for_each(|member| member.server.start());
+    for member in &*members {
+        member.wait_for_members(members.len()).await;
     }
+}
+
+async fn start_fleet(size: usize, root: &Path, settings: &[(&str, &str)]) -> Vec<Member> {
+    let mut members = configure_fleet(size, root, settings);
+    start_all(&mut members).await;
     members
 }

@@ -47,14 +47,25 @@ pub(super) struct Instance {
 impl Instance {
     /// Starts an instance that logs to a file in `logs`. Call it on the test's own thread.
     pub(super) fn start(region: &'static str, peer: &str, seeds: &[String], logs: &Path) -> Self {
+        Self::start_with(region, peer, seeds, logs, &[])
+    }
+
+    pub(super) fn start_with(
+        region: &'static str,
+        peer: &str,
+        seeds: &[String],
+        logs: &Path,
+        variables: &[(&str, String)],
+    ) -> Self {
         let http = crate::support::ports::free_addresses(1).remove(0);
         let log = logs.join(format!("{region}-{peer}.log"));
         let thread = std::thread::current();
         let test = thread.name().expect("the harness names each thread after its test");
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "--nocapture", test]).env(IN_CHILD, "1").env("NO_COLOR", "1");
+        command.args(["--exact", "--nocapture", "--include-ignored", test]).env(IN_CHILD, "1").env("NO_COLOR", "1");
         command.env("TIER_REGION", region).env("TIER_HTTP", &http).env("TIER_PEER", peer);
         command.env("TIER_SEEDS", seeds.join(",")).env("TIER_REMOVE_AFTER", REMOVE_AFTER.as_secs().to_string());
+        command.envs(variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log).unwrap());
         Self { region, http, peer: peer.to_owned(), child: command.spawn().unwrap(), log }
     }

@@ -4,3 +4,4 @@ mod deploys;
 mod instance;
 mod load;
 mod requests;
+mod soak;

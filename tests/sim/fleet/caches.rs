@@ -1,0 +1,125 @@
+//! A deploy keeps the caches warm and never brings back a replaced entry, and a slow loader's result is cached.
+
+use std::convert::Infallible;
+
+use quorate::sim::net::Link;
+use serde_json::json;
+
+use super::harness::{Fleet, Instance, Setup};
+use super::{Checked, assert_holds};
+use crate::sloppy::SECOND;
+
+const KEYS: usize = 200;
+
+/// Loads every key that is missing, and returns the number of hits.
+async fn load_all(instance: &Instance) -> Checked<usize> {
+    let mut hits = KEYS;
+    for key in 0..KEYS {
+        let loader = async {
+            hits -= 1;
+            Ok::<_, Infallible>(Some("old".into()))
+        };
+        Box::pin(instance.cache.get_or_load(&key.to_string(), loader)).await.map_err(|error| error.to_string())?;
+    }
+    Ok(hits)
+}
+
+async fn deploy(fleet: &Fleet, surge: usize) -> Checked {
+    for old in fleet.instances().chunks(surge) {
+        let new = fleet.start(old.len()).await;
+        fleet.until("the new instances are ready", || new.iter().all(|instance| instance.is_ready())).await?;
+        fleet.stop_all(old).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn entries_that_no_client_reads_survive_a_deploy() {
+    for (size, surge) in [(3, 1), (3, 3), (6, 2)] {
+        assert_holds(Setup::default(), async |fleet| {
+            let old = fleet.found(size).await?;
+            ensure!(load_all(&old[0]).await? == 0, "the cache was not empty");
+            deploy(fleet, surge).await?;
+            let hits = load_all(&fleet.instances()[0]).await?;
+            ensure!(hits == KEYS, "{hits} hits after a deploy of {size} instances, {surge} at a time");
+            Ok(())
+        });
+    }
+}
+
+/// The only owner misses some deletes, and stops before any read has revealed that.
+#[test]
+fn entry_whose_owner_has_missed_a_delete_is_not_handed_off() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(4).await?;
+        let cache = &instances[0].cache;
+        cache.ensure(json!({"n": 1})).await.map_err(|error| error.to_string())?;
+        fleet.settle().await?;
+        load_all(&instances[0]).await?;
+        fleet.isolate(&instances[3..]);
+        fleet.time.sleep(2 * SECOND).await;
+        for key in 0..KEYS / 2 {
+            cache.delete(&key.to_string()).await.map_err(|error| error.to_string())?;
+        }
+        fleet.heal();
+        fleet.stop(&instances[3]).await?;
+        let hits = load_all(&instances[1]).await?;
+        ensure!(hits == KEYS / 2, "{hits} hits, after half of {KEYS} keys were deleted");
+        Ok(())
+    });
+}
+
+#[test]
+fn write_that_overtakes_a_handoff_wins_even_if_it_has_left_no_entry() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let cache = &instances[0].cache;
+        cache.ensure(json!({"n": 1})).await.map_err(|error| error.to_string())?;
+        fleet.settle().await?;
+        load_all(&instances[0]).await?;
+        let slow = Link { delay_min: SECOND / 5, delay_max: SECOND / 5, ..Link::default() };
+        for other in &instances[..2] {
+            fleet.net.set_link(&instances[2].address, &other.address, Some(slow.clone()));
+        }
+        let overwrite = async {
+            let has_moved = |instance: &Instance| instance.node.layouts().newest().unwrap().leaving().next().is_some();
+            fleet.until("the owners change", || instances[..2].iter().all(has_moved)).await?;
+            fleet.pause(&instances[2]);
+            let put = async |key: usize| {
+                cache.ttl(SECOND).put(&key.to_string(), "new").await.map_err(|error| error.to_string())
+            };
+            futures_util::future::try_join_all((0..KEYS).map(put)).await?;
+            fleet.time.sleep(SECOND + SECOND / 10).await;
+            // A change of settings makes the owners free their expired entries.
+            let _may_time_out = cache.timeout(SECOND).ensure(json!({"ttl": "2h"})).await;
+            fleet.heal();
+            Ok(())
+        };
+        tokio::try_join!(Box::pin(fleet.stop(&instances[2])), Box::pin(overwrite))?;
+        let hits = load_all(&instances[1]).await?;
+        ensure!(hits == 0, "{hits} replaced entries came back");
+        Ok(())
+    });
+}
+
+#[test]
+fn result_of_a_slow_loader_is_cached_unless_the_key_was_written_meanwhile() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let load = async |key| {
+            let loader = async {
+                fleet.time.sleep(45 * SECOND).await;
+                Ok::<_, Infallible>(Some("slow".into()))
+            };
+            Box::pin(instances[0].cache.get_or_load(key, loader)).await
+        };
+        let delete = async {
+            fleet.time.sleep(40 * SECOND).await;
+            instances[1].cache.delete("deleted").await
+        };
+        tokio::try_join!(load("kept"), load("deleted"), delete).map_err(|error| error.to_string())?;
+        let found = tokio::try_join!(instances[2].cache.get("kept"), instances[2].cache.get("deleted"));
+        ensure!(matches!(&found, Ok((Some(value), None)) if value == "slow"), "the cache has {found:?}");
+        Ok(())
+    });
+}

@@ -1,0 +1,84 @@
+//! A member under memory pressure frees dead keys within seconds, and that brings back no value and repeats no write.
+
+use quorate::errors::ErrorReason;
+use quorate::{Kv as _, Level, WriteOptions, WriteRequest};
+use serde_json::json;
+
+use super::harness::{Instance, Setup};
+use super::{Checked, assert_holds};
+use crate::sloppy::SECOND;
+use crate::world::id;
+
+fn small() -> Setup {
+    Setup { memory: Some(64 << 20), remove_after: 600 * SECOND, ..Setup::default() }
+}
+
+/// Fills just over half of each store.
+async fn add_pressure(instance: &Instance) -> Checked {
+    for key in 0..34 {
+        instance.store.put(&format!("ballast-{key}"), vec![7; 256 << 10]).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+fn stored_keys(instance: &Instance) -> usize {
+    use std::ops::Bound::Unbounded;
+    instance.node.replica().storage().scan(quorate::storage::Keyspace::Objects, Unbounded, Unbounded).count()
+}
+
+#[test]
+fn dead_keys_of_every_kind_go_and_stay_dead_beside_a_replica_that_was_cut_off() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        add_pressure(&instances[0]).await?;
+        let live = stored_keys(&instances[0]);
+        let mut buckets = Vec::new();
+        for mode in ["siblings", "lww", "linearizable"] {
+            let bucket = instances[0].node.open_bucket(mode).unwrap();
+            bucket.ensure(json!({"mode": mode})).await.map_err(|error| error.to_string())?;
+            tokio::try_join!(bucket.put("expired", "old"), bucket.put("deleted", "old"))
+                .map_err(|error| error.to_string())?;
+            buckets.push(bucket);
+        }
+        fleet.time.sleep(SECOND).await;
+        fleet.isolate(&instances[2..]);
+        for bucket in &buckets {
+            let expiring = bucket.ttl(3 * SECOND);
+            tokio::try_join!(expiring.put("expired", "new"), expiring.put("session", "new"), bucket.delete("deleted"))
+                .map_err(|error| error.to_string())?;
+        }
+        fleet.time.sleep(20 * SECOND).await;
+        fleet.heal();
+        fleet
+            .until("only live keys are stored", || instances.iter().all(|instance| stored_keys(instance) == live))
+            .await?;
+        for bucket in &buckets {
+            for key in ["expired", "session", "deleted"] {
+                let read = bucket.level(Level::All).get(key).await;
+                ensure!(matches!(read, Ok(None)), "{key} gave {read:?}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn retry_of_a_write_whose_key_was_freed_early_is_refused() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        add_pressure(&instances[0]).await?;
+        let live = stored_keys(&instances[0]);
+        let options = WriteOptions { idempotency_key: Some("request".into()), ..WriteOptions::default() };
+        let put = WriteRequest::put(id("store", "key"), "value".to_owned()).with_options(options);
+        let began = fleet.time.now();
+        instances[0].node.submit(put.clone()).await.map_err(|error| error.to_string())?;
+        instances[0].store.delete("key").await.map_err(|error| error.to_string())?;
+        fleet
+            .until("the tombstone is collected", || instances.iter().all(|instance| stored_keys(instance) == live))
+            .await?;
+        let age = std::time::Duration::from_micros(fleet.time.now() - began);
+        let retried = instances[1].node.submit(put.with_retry_age(age)).await;
+        ensure!(retried.as_ref().is_err_and(|error| error.reason() == Some(ErrorReason::RetryTooOld)), "{retried:?}");
+        Ok(())
+    });
+}
