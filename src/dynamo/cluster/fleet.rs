@@ -119,9 +119,9 @@ impl Fleet {
         node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
             this.answer(&caller.hello, &query)
         });
-        node.peers.register(this.clone(), |this, caller, ConfirmCopy { layout }| async move {
+        node.peers.register(this.clone(), |this, caller, ConfirmCopy { until_layout }| async move {
             let holder = this.inner.node.replica.identity().store();
-            this.inner.survey.lock().copies.push(RegionalCopy { holder, source: caller.hello.store, layout });
+            this.inner.survey.lock().copies.push(RegionalCopy { holder, source: caller.hello.store, until_layout });
         });
         this
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::catalog::CacheBucket;
+use super::catalog::{CacheBucket, Target};
 use super::entry::Entry;
 use super::messages::{CacheKey, CacheRecord, store_to_wire};
 use super::state::Cache;
@@ -156,6 +156,17 @@ pub(super) fn serve(cache: &Arc<Cache>) {
         cache.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         known_writes(&cache, &query).unwrap_or_default()
     });
+}
+
+/// Returns the owners that a key has gained while a write to it was under way. They may have its former entry already.
+pub(super) fn owners_gained_since(cache: &Cache, Target { bucket, partition, .. }: &Target) -> Vec<StoreId> {
+    let Some(current) = Handoff::applies_to(bucket).then(|| cache.bucket(&bucket.name)).flatten() else {
+        return Vec::new();
+    };
+    current
+        .owners(&bucket.region, *partition)
+        .filter(|owner| bucket.all_owners(*partition).all(|former| former != *owner))
+        .collect()
 }
 
 /// Sends the entries in the background.

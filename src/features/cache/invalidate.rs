@@ -97,8 +97,10 @@ impl Cache {
         owners: impl IntoIterator<Item = StoreId>,
         timeout: Duration,
     ) -> Delivery {
-        let (unreachable, reachable): (Vec<_>, Vec<_>) =
-            owners.into_iter().partition(|owner| self.contacts.is_unreachable(*owner));
+        let (unreachable, reachable): (Vec<_>, Vec<_>) = owners
+            .into_iter()
+            .chain(super::handoff::owners_gained_since(self, target))
+            .partition(|owner| self.contacts.is_unreachable(*owner));
         for owner in &unreachable {
             self.metrics.cache.lost_invalidations.inc();
             self.record_miss(target, change, *owner);

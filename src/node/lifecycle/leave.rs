@@ -110,8 +110,16 @@ async fn evacuate(node: &NodeState, fleet: &Fleet) -> bool {
             break;
         }
     }
-    let Some(plan) = Evacuation::plan(fleet) else { return false };
-    plan.run().await
+    // A receiver may stop, or the cut may heal and bring a new layout.
+    while let Some(plan) = Evacuation::plan(fleet) {
+        let can_succeed = plan.is_complete();
+        let has_succeeded = plan.run().await;
+        if has_succeeded || !can_succeed {
+            return has_succeeded;
+        }
+        node.env.clock.sleep(RETRY_DELAY).await;
+    }
+    false
 }
 
 /// Guard of a node that refuses client requests, but still coordinates the writes that its peers forward.

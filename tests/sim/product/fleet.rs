@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::coverage::Event;
 use super::plan::{LENGTH, REMOTE_MACHINES};
+use super::rest::eventually;
 use super::run::Run;
 use crate::sloppy::SECOND;
 use crate::sweep::up_to;
@@ -34,12 +35,14 @@ pub(super) fn configure(builder: Builder) -> Builder {
     builder.options(options).memory(64 << 20)
 }
 
-pub(super) async fn prepare(run: &Run<'_>, plan: FleetPlan) -> Result<(), quorate::HandleError> {
+pub(super) async fn prepare(run: &Run<'_>, plan: FleetPlan) -> Result<(), String> {
     if plan.has_pressure {
-        let ballast = run.cluster.node(0).unwrap().open_bucket("ballast")?.timeout(30 * SECOND);
-        ballast.ensure(json!({"n": 5, "mode": "lww"})).await?;
+        let ballast = run.cluster.node(0).unwrap().open_bucket("ballast").unwrap().level(Level::All);
+        // The forced rare paths make some requests fail.
+        eventually(run, "create a bucket", async || ballast.ensure(json!({"n": 5, "mode": "lww"})).await).await?;
         for key in 0..34 {
-            ballast.level(Level::All).put(&key.to_string(), vec![7; 256 << 10]).await?;
+            eventually(run, "fill the stores", async || ballast.put(&key.to_string(), vec![7; 256 << 10]).await)
+                .await?;
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Makes the change that precedes the faults and the clients, if the plan has one.
 pub(super) async fn prepare(run: &Run<'_>) -> Result<(), String> {
     if let Some(plan) = run.plan.fleet {
-        return super::fleet::prepare(run, plan).await.map_err(|error| error.to_string());
+        return super::fleet::prepare(run, plan).await;
     }
     if run.plan.reshaping == Some(Reshaping::RegionBeforehand) {
         change_region(run).await?;

@@ -67,7 +67,7 @@ pub(super) async fn check(run: &Run<'_>, buckets: &[BucketRun<'_>]) -> Result<()
     eventually(run, "create a bucket", create).await
 }
 
-async fn eventually<E: ToString>(
+pub(super) async fn eventually<E: ToString>(
     run: &Run<'_>,
     goal: &str,
     attempt: impl AsyncFn() -> Result<(), E>,

@@ -11,17 +11,19 @@ use tracing::warn;
 
 use super::Fleet;
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::fleet::ConfirmCopy;
 use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Target, Write, Writes};
+use crate::protocol::ring::Member;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::movers::stored_placements;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 const PAGE_BYTES: usize = 256 << 10;
+const MAX_ATTEMPTS: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
@@ -30,13 +32,14 @@ enum CopyError {
     Read(#[from] ReplicaError),
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error(transparent)]
-    Confirm(#[from] ExtensionError),
-    #[error("the member refused a write")]
-    Refused,
+    #[error("the member refused a write: {0}")]
+    Refused(String),
+    #[error("the member sent an unexpected reply")]
+    UnexpectedReply,
 }
 
 pub(crate) struct Evacuation<'a> {
+    fleet: &'a Fleet,
     node: &'a NodeContext,
     snapshot: Arc<LayoutSnapshot>,
     /// The members of this region that answer and stay.
@@ -49,7 +52,7 @@ impl<'a> Evacuation<'a> {
         let snapshot = node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
         let mut receivers = fleet.answering_in_region(&snapshot);
         receivers.retain(|store| !fleet.is_leaving(*store));
-        Some(Self { node, snapshot, receivers })
+        Some(Self { fleet, node, snapshot, receivers })
     }
 
     /// Returns whether every write on this node has a receiver.
@@ -77,7 +80,18 @@ impl<'a> Evacuation<'a> {
                 }
             }
         }
-        self.is_complete()
+        let newest = self.snapshot.newest();
+        let lacks_copy = |member: &Member| {
+            member.region == self.snapshot.region()
+                && member.store != self.snapshot.me
+                && !self.receivers.contains(&member.store)
+                && !self.fleet.is_gone(member.store)
+        };
+        let confirmation =
+            ConfirmCopy { until_layout: newest.members().iter().any(lacks_copy).then(|| newest.version()) };
+        let confirm = |receiver: &StoreId| self.node.peers.send(*receiver, &confirmation, RPC_TIMEOUT);
+        let replies = join_all(self.receivers.iter().map(confirm).collect::<Vec<_>>()).await;
+        replies.iter().all(Result::is_ok) && self.is_complete()
     }
 
     async fn copy_to(&self, receiver: StoreId) -> Result<(), CopyError> {
@@ -109,8 +123,7 @@ impl<'a> Evacuation<'a> {
                 next = page.next;
             }
         }
-        let confirmation = ConfirmCopy { layout: self.snapshot.newest().version() };
-        Ok(self.node.peers.send(receiver, &confirmation, RPC_TIMEOUT).await?)
+        Ok(())
     }
 
     fn shares(&self, receiver: StoreId, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
@@ -118,15 +131,29 @@ impl<'a> Evacuation<'a> {
         sets.any(|set| set.contains(self.snapshot.me) && set.contains(receiver))
     }
 
-    async fn send(&self, receiver: StoreId, writes: Vec<Write>) -> Result<(), CopyError> {
-        let count = writes.len();
-        let older = self.snapshot.live().into_iter().rev().skip(1).collect();
-        let request = RequestBody::Writes(Writes { writes });
-        let reply =
-            self.node.peers.call_in(receiver, request, self.snapshot.newest().version(), older, RPC_TIMEOUT).await?;
-        let Some(ReplyBody::WrittenEach(batch)) = reply.tell else { return Err(CopyError::Refused) };
-        let replies = batch.each.into_iter().filter_map(|outcome| outcome.into_reply_body());
-        let stored = replies.filter(|reply| !matches!(reply, ReplyBody::Refused(_))).count();
-        if stored == count { Ok(()) } else { Err(CopyError::Refused) }
+    /// Sends a batch, and repeats the writes that the receiver refuses, as it does when it is overloaded.
+    async fn send(&self, receiver: StoreId, mut writes: Vec<Write>) -> Result<(), CopyError> {
+        let mut last_refusal = String::new();
+        for _ in 0..MAX_ATTEMPTS {
+            let older = self.snapshot.live().into_iter().rev().skip(1).collect();
+            let request = RequestBody::Writes(Writes { writes: writes.clone() });
+            let call = self.node.peers.call_in(receiver, request, self.snapshot.newest().version(), older, RPC_TIMEOUT);
+            let outcomes = match call.await?.tell {
+                Some(ReplyBody::WrittenEach(batch)) if batch.each.len() == writes.len() => batch.each,
+                Some(ReplyBody::Refused(refusal)) => return Err(CopyError::Refused(refusal.detail)),
+                _ => return Err(CopyError::UnexpectedReply),
+            };
+            for (write, outcome) in std::mem::take(&mut writes).into_iter().zip(outcomes) {
+                if let ReplyBody::Refused(refusal) = outcome.into_reply_body().ok_or(CopyError::UnexpectedReply)? {
+                    last_refusal = refusal.detail;
+                    writes.push(write);
+                }
+            }
+            if writes.is_empty() {
+                return Ok(());
+            }
+            self.node.env.clock.sleep(RETRY_DELAY).await;
+        }
+        Err(CopyError::Refused(last_refusal))
     }
 }

@@ -21,7 +21,7 @@ impl Answer {
         let Report { history, has_majority, has_removed_caller, missing, is_cut_off, copies } = &self.report;
         let encode_copy = |copy: &RegionalCopy| WireCopy {
             source: Bytes::copy_from_slice(copy.source.as_bytes()),
-            layout: copy.layout,
+            until_layout: copy.until_layout,
         };
         let encode_absence = |(store, absence): (&StoreId, &Absence)| MissingMember {
             store: Bytes::copy_from_slice(store.as_bytes()),
@@ -48,7 +48,11 @@ impl Answer {
         };
         let store = StoreId::from_slice(&reply.store)?;
         let decode_copy = |copy: &WireCopy| {
-            Some(RegionalCopy { holder: store, source: StoreId::from_slice(&copy.source)?, layout: copy.layout })
+            Some(RegionalCopy {
+                holder: store,
+                source: StoreId::from_slice(&copy.source)?,
+                until_layout: copy.until_layout,
+            })
         };
         let report = Report {
             history: match &reply.history {

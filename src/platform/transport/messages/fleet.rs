@@ -49,8 +49,8 @@ pub(crate) struct FleetReply {
 pub(crate) struct WireCopy {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) source: Bytes,
-    #[prost(uint64, tag = "2")]
-    pub(crate) layout: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) until_layout: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,8 +90,8 @@ impl Extension for QueryFleet {
 /// Tells a member that it has all data that it shares with the caller, which accepts no more writes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ConfirmCopy {
-    #[prost(uint64, tag = "1")]
-    pub(crate) layout: u64,
+    #[prost(uint64, optional, tag = "1")]
+    pub(crate) until_layout: Option<u64>,
 }
 
 impl Extension for ConfirmCopy {

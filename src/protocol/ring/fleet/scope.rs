@@ -96,8 +96,8 @@ impl Layout {
 pub(crate) struct RegionalCopy {
     pub(crate) holder: StoreId,
     pub(crate) source: StoreId,
-    /// The source's newest layout.
-    pub(crate) layout: u64,
+    /// The source's newest layout, if some member of its region lacks its copy. Otherwise every later owner inherits the data.
+    pub(crate) until_layout: Option<u64>,
 }
 
 /// The facts that decide which writes a removal may lose.
@@ -140,7 +140,9 @@ impl Casualties<'_> {
         let regions = replicas_of(layout, partition, bucket).regions;
         let is_short = |RegionReplicaSet { owners, .. }: &RegionReplicaSet<'_>| {
             let is_usable = |copy: &&RegionalCopy| {
-                copy.layout >= layout.version() && owners.contains(&copy.holder) && self.survives(copy.holder)
+                let has_copy =
+                    |owner| copy.until_layout.is_none_or(|last| layout.version() <= last && owner == copy.holder);
+                owners.iter().any(|owner| self.survives(*owner) && has_copy(*owner))
             };
             let is_copied = |owner| self.copies.iter().filter(is_usable).any(|copy| copy.source == owner);
             let lost = owners.iter().filter(|owner| !self.survives(**owner) && !is_copied(**owner)).count();
