@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Action, Change, Entry, Rejection, Version};
+use crate::protocol::causality::FREES_META;
 use crate::protocol::types::Wall;
 use crate::protocol::types::lock::{AttemptId, Lock};
 
@@ -17,8 +18,8 @@ pub(crate) enum Step {
     Release { attempt: AttemptId, change: Change },
     /// Raises a slot's version if that is `from`, or in any case if `from` is `None`. Keeps and reads its record.
     Raise { from: Option<Version> },
-    /// Stores a record in a slot that has version `at`.
-    Commit { at: Version, record: Bytes },
+    /// Stores a record in a slot that has version `at`. A full store accepts it only if it `frees_space`.
+    Commit { at: Version, record: Bytes, frees_space: bool },
 }
 
 impl From<Step> for Action {
@@ -46,10 +47,10 @@ impl Step {
                 held.take_if(|held| held.attempt == *attempt).map_or(Change::Keep, |_| change.clone())
             }
             Self::Raise { from } if from.is_none_or(|from| from == version) => {
-                Change::Put(current.cloned().unwrap_or_default())
+                put_record(current.map(|slot| slot.value.clone()).unwrap_or_default(), true)
             }
             Self::Commit { at, .. } if *at != version => return Err(Rejection::ConditionFailed),
-            Self::Commit { record, .. } => Change::Put(Entry { value: record.clone(), ..Entry::default() }),
+            Self::Commit { record, frees_space, .. } => put_record(record.clone(), *frees_space),
             Self::Peek { .. } | Self::Raise { .. } => Change::Keep,
         })
     }
@@ -83,4 +84,9 @@ impl Step {
     pub(crate) const fn is_on_slot(&self) -> bool {
         matches!(self, Self::Raise { .. } | Self::Commit { .. })
     }
+}
+
+fn put_record(value: Bytes, even_if_full: bool) -> Change {
+    let meta = even_if_full.then(|| (FREES_META.to_owned(), String::new())).into_iter().collect();
+    Change::Put(Entry { value, meta, ..Entry::default() })
 }

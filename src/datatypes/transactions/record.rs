@@ -39,6 +39,11 @@ struct StoredWrite {
 }
 
 impl CommitRecord {
+    /// Returns whether the transaction deletes pages or other internal records, and changes no client's key.
+    pub(crate) fn frees_space(&self) -> bool {
+        self.writes.keys().all(|id| id.bucket.parent().is_some()) && self.writes.values().any(Option::is_none)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let stored = |(id, entry): (&ObjectId, &Option<Entry>)| StoredWrite {
             key: id.key.as_bytes().clone(),

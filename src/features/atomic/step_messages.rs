@@ -18,6 +18,8 @@ pub(super) struct WireStep {
     version: Option<WireVersion>,
     #[prost(bool, tag = "9")]
     yields: bool,
+    #[prost(bool, tag = "10")]
+    frees_space: bool,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -49,6 +51,7 @@ struct WireRelease {
 impl From<Step> for WireStep {
     fn from(step: Step) -> Self {
         let yields = matches!(step, Step::Lock { yields: true, .. });
+        let frees_space = matches!(step, Step::Commit { frees_space: true, .. });
         let (kind, version) = match step {
             Step::Peek { known } => (Kind::Peek(()), known),
             Step::Lock { lock, known, .. } => (Kind::Lock(lock.encode()), known),
@@ -59,9 +62,9 @@ impl From<Step> for WireStep {
                 (Kind::Release(WireRelease { store, index, deletes, entry }), Some(version))
             }
             Step::Raise { from } => (Kind::Raise(()), from),
-            Step::Commit { at, record } => (Kind::Commit(record), Some(at)),
+            Step::Commit { at, record, .. } => (Kind::Commit(record), Some(at)),
         };
-        Self { kind: Some(kind), version: version.map(Into::into), yields }
+        Self { kind: Some(kind), version: version.map(Into::into), yields, frees_space }
     }
 }
 
@@ -78,7 +81,7 @@ impl WireStep {
                 Step::Release { attempt: AttemptId { slot, version: version? }, change }
             }
             Kind::Raise(()) => Step::Raise { from: version },
-            Kind::Commit(record) => Step::Commit { at: version?, record },
+            Kind::Commit(record) => Step::Commit { at: version?, record, frees_space: self.frees_space },
         })
     }
 }

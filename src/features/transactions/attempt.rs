@@ -227,7 +227,8 @@ impl<'a> Attempt<'a> {
         let record = CommitRecord { attempt: attempt.version, writes };
         let encoded = compute(record.writes.len() > HEAVY_KEYS, || record.encode()).await;
         let transfer_time = COMMIT_TIME_PER_MIB * (encoded.len() >> 20) as u32;
-        let mut plan = registers.plan(Step::Commit { at: attempt.version, record: encoded })?;
+        let frees_space = record.frees_space();
+        let mut plan = registers.plan(Step::Commit { at: attempt.version, record: encoded, frees_space })?;
         plan.timeout = (plan.timeout + transfer_time).min(registers.time_left());
         // From here on, only the slot can tell whether a lock may be released without its write.
         let locked = std::mem::take(&mut self.to_unlock);

@@ -164,7 +164,8 @@ impl Slot {
             None => self.reset(registers).await?,
         };
         self.state.free_at = None;
-        let emptied = registers.step(&registers.slot(self.id), Step::Commit { at, record: Bytes::new() }).await?;
+        let step = Step::Commit { at, record: Bytes::new(), frees_space: true };
+        let emptied = registers.step(&registers.slot(self.id), step).await?;
         if emptied.output.is_ok() {
             (self.state.free_at, self.state.used_at) = (Some(emptied.version), None);
         }

@@ -39,7 +39,7 @@ pub use drift::{ClockSample, Drift, DriftRule};
 pub use mint::{BlindWrites, ContextRequired, MintedWrite, NodeClock, Supersedes, TimestampLease, Write, write};
 pub use object::{Horizon, MergeRules, Merged, Object, Payload, Sibling};
 pub use recent::{Fingerprint, RECENT_MAX, RecentRequest, RecentRequests, RequestId};
-pub(crate) use register::{LOCK_META, RESERVED_META, ROOT_META};
+pub(crate) use register::{FREES_META, LOCK_META, RESERVED_META, ROOT_META};
 pub use version_vector::{Dot, VersionVector};
 
 pub use compat::*;

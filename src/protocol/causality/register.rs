@@ -16,6 +16,8 @@ const BALLOT: &str = "\0ballot";
 pub(crate) const LOCK_META: &str = "\0lock";
 /// Metadata entry of a proposal that holds the root of a collection's pages.
 pub(crate) const ROOT_META: &str = "\0root";
+/// Metadata entry of a proposal for a transaction's slot that a full store accepts, so that it can delete pages.
+pub(crate) const FREES_META: &str = "\0frees";
 
 /// Size up to which a value can get a new expiry on a full store.
 const MAX_LEASE_BYTES: usize = 1024;
@@ -114,6 +116,9 @@ impl Object {
     /// renew a lease.
     pub(crate) fn admits_on_full_disk(&self, payload: &Payload) -> bool {
         let Some(version) = payload.proposed_version() else { return false };
+        if payload.meta.contains_key(FREES_META) {
+            return true;
+        }
         let Some(stored) = self.proposal().and_then(|proposal| proposal.payloads.first()) else { return false };
         let is_small = payload.value.as_ref().is_some_and(|value| value.len() <= MAX_LEASE_BYTES);
         let is_renewal = is_small && payload.expires_at.is_some() && payload.value == stored.value;

@@ -44,6 +44,24 @@ async fn expired_values_make_room_while_a_member_is_down() {
 }
 
 #[tokio::test]
+async fn full_members_free_the_pages_of_a_deleted_collection() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let members = small_fleet(3, root.path()).await;
+    let (member, value) = (&members[0], "x".repeat(32 << 10));
+    for field in 0..256 {
+        assert_eq!(member.redis(&format!("HSET hash {field:03} {value}")).await, "1");
+    }
+    fill(member, "ballast", "").await;
+    // The members that are not yet full take these, so that the sweep finds no room anywhere.
+    for key in 0..32 {
+        member.http("PUT", &format!("/v1/kv/ballast/last-{key}?w=one"), &value).await;
+    }
+    assert_eq!(member.redis("DEL hash").await, "1");
+    assert_space_returns(member).await;
+}
+
+#[tokio::test]
 async fn change_log_leaves_room_for_the_keys_that_it_follows() {
     let _cpu = cpu::shared().await;
     let root = tempfile::tempdir().unwrap();
