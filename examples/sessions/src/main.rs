@@ -29,7 +29,7 @@ struct FleetStore(BucketHandle<Json<Record>>);
 impl FleetStore {
     async fn open(node: &Node) -> Result<Self, HandleError> {
         let sessions = node.open_bucket("sessions")?.json();
-        sessions.ensure(json!({"mode": "lww", "r": "local_quorum", "w": "local_quorum"})).await?;
+        sessions.ensure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
         Ok(Self(sessions))
     }
 }
@@ -48,8 +48,9 @@ impl SessionStore for FleetStore {
         self.0.ttl(ttl.max(Duration::from_secs(1))).put(&record.id.to_string(), record).await.map_err(backend_error)
     }
 
+    /// Concurrent requests can leave several records, of which the newest wins.
     async fn load(&self, id: &Id) -> session_store::Result<Option<Record>> {
-        self.0.get(&id.to_string()).await.map_err(backend_error)
+        Ok(self.0.siblings(&id.to_string()).await.map_err(backend_error)?.into_iter().next())
     }
 
     async fn delete(&self, id: &Id) -> session_store::Result<()> {

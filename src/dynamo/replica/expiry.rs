@@ -120,7 +120,8 @@ pub(crate) async fn expire_early(
     after: Bytes,
 ) -> Result<Option<Bytes>, ReplicaError> {
     let time = replica.inner.identity.clock().time();
-    if !replica.inner.identity.is_clock_confirmed() {
+    // The verdict outlasts a cut, so a side without a majority frees its keys too.
+    if !time.is_right() {
         return Ok(None);
     }
     let grace = short_grace(replica.max_clock_drift());

@@ -4,7 +4,7 @@ use quorate::errors::ErrorReason;
 use quorate::{Kv as _, Level, WriteOptions, WriteRequest};
 use serde_json::json;
 
-use super::harness::{Instance, Setup};
+use super::harness::{HOME, Instance, Setup};
 use super::{Checked, assert_holds};
 use crate::sloppy::SECOND;
 use crate::world::id;
@@ -58,6 +58,23 @@ fn dead_keys_of_every_kind_go_and_stay_dead_beside_a_replica_that_was_cut_off() 
                 ensure!(matches!(read, Ok(None)), "{key} gave {read:?}");
             }
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn side_of_a_cut_without_a_majority_frees_expired_keys() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
+        let (home, remote) = instances.split_at(3);
+        add_pressure(&home[0]).await?;
+        fleet.isolate(remote);
+        fleet.time.sleep(60 * SECOND).await;
+        let live = stored_keys(&home[0]);
+        let expiring = home[0].store.level(Level::LocalQuorum).ttl(3 * SECOND);
+        expiring.put("session", "value").await.map_err(|error| error.to_string())?;
+        ensure!(home.iter().any(|instance| stored_keys(instance) > live), "no member stores the key");
+        fleet.until("the key is freed", || home.iter().all(|instance| stored_keys(instance) == live)).await?;
         Ok(())
     });
 }
