@@ -163,8 +163,10 @@ struct Inner {
     kept_down: Mutex<Option<usize>>,
     changes_without_a_member: AtomicU64,
     /// The further settings of every node, if the cluster is a fleet.
-    fleet: Mutex<Option<fn(Builder) -> Builder>>,
+    fleet: Mutex<Option<ConfigureNode>>,
 }
+
+type ConfigureNode = fn(Builder) -> Builder;
 
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

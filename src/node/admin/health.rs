@@ -535,8 +535,8 @@ impl HealthCheck<'_> {
         }
         if members < usize::from(n) {
             let text = format!(
-                "the default replication factor is {n}, but the cluster has only {members} members and stores one \
-             replica on each"
+                "the default replication factor is {n}, but the cluster's size is only {members}, and each member \
+                 stores one replica"
             );
             list.add("fewer_than_n", text);
         }

@@ -74,17 +74,19 @@ pub(super) async fn leave_fleet(services: &NodeServices, fleet: &Fleet, timeout:
             () = until_evacuation_is_due(node, fleet, began + timeout / 3 * 2) => {}
         }
         obstacle =
-            Some("a cut keeps the layout from changing, and no member of this region has taken all of the data".into());
+            Some("a cut kept the layout from changing, and the copy to this region's members is incomplete".into());
         evacuate(node, fleet).await
     };
-    if matches!(node.env.timeout(timeout, leaving).await, Ok(true)) {
+    let has_left = node.env.timeout(timeout, leaving).await;
+    if matches!(has_left, Ok(true)) {
         let _timed_out =
             node.env.timeout((began + timeout).since(node.env.clock.now()), finish_handoff(&node.cache)).await;
         return Ok(());
     }
     let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
+    let in_time = if has_left.is_err() { format!(" within {timeout:?}") } else { String::new() };
     Err(StorageError::Io(format!(
-        "this node did not hand over its data within {timeout:?}, so the fleet treats its stop as a crash: {cause}"
+        "this node did not hand over its data{in_time}, so the fleet treats its stop as a crash: {cause}"
     )))
 }
 

@@ -169,6 +169,10 @@ impl ReadinessMonitor {
         let mut gaps: Vec<String> = impaired_members(&snapshot, &up).iter().map(ToString::to_string).collect();
         let name = &self.node.config.node.name;
         gaps.extend(up.degradation(snapshot.me).map(|cause| format!("{name} is degraded: {cause}")));
+        if snapshot.is_guest() {
+            gaps.push(format!("{name} is a guest, and holds no replicas until the fleet can admit it"));
+            return gaps;
+        }
         let voting = || self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
         gaps.extend(self.check_replicas(&snapshot).err().or_else(voting).map(|obstacle| obstacle.to_string()));
         let health = self.node.replica.health();

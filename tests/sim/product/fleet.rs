@@ -65,7 +65,21 @@ pub(super) async fn operate(run: &Run<'_>, plan: FleetPlan) -> Result<(), String
         }
         run.coverage.add(Event::GuestServed, u64::from(!node.layouts().snapshot().unwrap().is_member()));
         cluster.time().sleep(up_to(run.entropy, LENGTH / 4)).await;
-        cluster.stop(old).await.map_err(|error| error.to_string())
+        let (store, began) = (cluster.node(old).unwrap().replica().identity().store(), cluster.time().now());
+        let Err(error) = cluster.stop(old).await else { return Ok(()) };
+        // If the cut heals during the copy, the majority removes the member. Its stop must then fail without a timeout.
+        let is_removed = cluster
+            .node(2)
+            .unwrap()
+            .layouts()
+            .newest()
+            .is_some_and(|it| it.members().iter().all(|member| member.store != store));
+        let has_timed_out = u128::from(cluster.time().now() - began) >= (30 * SECOND).as_micros();
+        if plan.fault == FleetFault::RegionCut && is_removed && !has_timed_out {
+            Ok(())
+        } else {
+            Err(error.to_string())
+        }
     };
     tokio::join!(Box::pin(deploy), Box::pin(inject(run, plan.fault, new))).0?;
 

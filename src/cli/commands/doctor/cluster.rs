@@ -145,7 +145,11 @@ fn check_members(probes: &[MemberProbe]) -> Vec<Finding> {
     let answered: Vec<(&MemberProbe, &Status)> =
         probes.iter().filter_map(|probe| Some((probe, probe.status.as_ref().ok()?))).collect();
     if findings.is_empty() {
-        findings.push(Finding::ok("members", format!("all {} answer", answered.len())));
+        let text = match answered.len() {
+            1 => "the only member answers".to_owned(),
+            count => format!("all {count} answer"),
+        };
+        findings.push(Finding::ok("members", text));
     }
     findings.extend(check_health_warnings(&answered));
     findings.push(check_versions(&answered));
