@@ -3,6 +3,9 @@
 //! A key may be written while its entry is in transit, and that write may be evicted before the entry arrives. So every
 //! member logs the keys that are written in a new layout. The receiver asks all of them, and drops the entries of those keys
 //! and of the writes that the sender has missed. It stores the others as suspect (I-CACHE-HANDOFF).
+//!
+//! A listing cannot see the entries in transit, so it cancels their handoff. They would otherwise outlive a client's
+//! deletion of all listed keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -90,6 +93,8 @@ pub(super) struct Handoff {
     logs: Mutex<BTreeMap<u64, WriteLog>>,
     /// The newest layout whose log was dropped. It changes only under the lock of `logs`.
     forgotten: AtomicU64,
+    /// Held by a receiver from its last check until it has stored the entries.
+    storing: Mutex<()>,
     running: AtomicUsize,
 }
 
@@ -116,6 +121,18 @@ impl Handoff {
         if let Some(oldest) = logs.first_entry().filter(|oldest| is_full || now.since(oldest.get().began) >= LOG_TIME) {
             self.forgotten.fetch_max(oldest.remove_entry().0, Ordering::AcqRel);
         }
+    }
+
+    /// Drops the logs, so that no member accepts entries from earlier layouts. Returns whether any could still arrive.
+    pub(super) fn cancel(&self, bucket: &CacheBucket) -> bool {
+        if !Self::applies_to(bucket) {
+            return false;
+        }
+        let version = bucket.layout().version();
+        let _storing = self.storing.lock();
+        let mut logs = self.logs.lock();
+        logs.retain(|logged, _| *logged > version);
+        self.forgotten.fetch_max(version, Ordering::AcqRel) < version
     }
 
     /// Returns for each key whether it was written in a layout after `owned_in`, or `None` if that is unknown.
@@ -236,6 +253,7 @@ async fn receive(cache: &Cache, caller: &Caller, Offer { owned_in, keys, records
     let calls: Vec<_> =
         cache.contact_peers().into_iter().map(|peer| cache.peers.send(peer, &query, RPC_TIMEOUT / 2)).collect();
     let mut replies = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
+    let _storing = cache.handoff.storing.lock();
     replies.push(known_writes(cache, &query)?);
     let now = cache.env.clock.now();
     for (index, (key, mut record)) in keys.iter().zip(records).enumerate() {

@@ -16,7 +16,7 @@ use super::state::Cache;
 use crate::dynamo::peers::Caller;
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
-use crate::protocol::types::{Bucket, ListRange};
+use crate::protocol::types::{Bucket, ListRange, StoreId};
 
 /// Number of entries that a scan visits before it lets other tasks run.
 pub(super) const ENTRIES_PER_YIELD: usize = 4096;
@@ -30,6 +30,28 @@ impl Cache {
         bounds: &ListRange,
         timeout: Duration,
     ) -> Result<Keys, Error> {
+        let deadline = self.env.clock.now() + timeout;
+        let mut replies = self.list_members(bucket, range, bounds, timeout).await?;
+        // Each member cancels at most once in a layout.
+        while let Some((member, _)) = replies.iter().find(|(_, reply)| reply.has_cancelled_handoff) {
+            if *member != self.me {
+                // A member that has just left does not answer. The others then have its newest layout.
+                let _may_fail = self.layouts.catch_up(*member, 0).await;
+            }
+            let current = self.bucket(&bucket.name);
+            let time_left = deadline.since(self.env.clock.now());
+            replies = self.list_members(current.as_deref().unwrap_or(bucket), range, bounds, time_left).await?;
+        }
+        Ok(merge(replies.into_iter().map(|(_, reply)| reply).collect()))
+    }
+
+    async fn list_members(
+        &self,
+        bucket: &CacheBucket,
+        range: &KeyRange,
+        bounds: &ListRange,
+        timeout: Duration,
+    ) -> Result<Vec<(StoreId, ListCachedReply)>, Error> {
         let request = &ListCached {
             bucket: bucket.name.to_string(),
             namespace: bucket.namespace,
@@ -42,25 +64,26 @@ impl Cache {
         let members = members.filter(|member| member.region == bucket.region);
         let replies = members.filter(|member| !self.contacts.is_unreachable(member.store)).map(|member| async move {
             if member.store == self.me {
-                return Ok(self.list_here(request).await);
+                return Ok((member.store, self.list_here(request).await));
             }
             match self.peers.send(member.store, request, timeout).await {
-                Ok(reply) if reply.has_range || bounds.is_plain() => Ok(reply),
+                Ok(reply) if reply.has_range || bounds.is_plain() => Ok((member.store, reply)),
                 Ok(_) => {
                     let detail = format!("{} runs a release without start, end and reverse; upgrade it", member.name);
                     Err(Error::refused(ErrorCode::ReplicasFailed, detail))
                 }
-                Err(error) if error.is_refused() => Ok(ListCachedReply::default()),
+                Err(error) if error.is_refused() => Ok((member.store, ListCachedReply::default())),
                 Err(error) => {
                     let detail = format!("{} did not list its cached keys: {error}", member.name);
                     Err(Error::refused(ErrorCode::ReplicasFailed, detail))
                 }
             }
         });
-        Ok(merge(join_all(replies).await.into_iter().collect::<Result<_, _>>()?))
+        join_all(replies).await.into_iter().collect()
     }
 
-    pub(super) async fn handle_list(self: Arc<Self>, _: Caller, request: ListCached) -> ListCachedReply {
+    pub(super) async fn handle_list(self: Arc<Self>, caller: Caller, request: ListCached) -> ListCachedReply {
+        self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         self.list_here(&request).await
     }
 
@@ -69,6 +92,7 @@ impl Cache {
         let Some(bucket) = Bucket::new(&request.bucket).ok().and_then(|name| self.bucket(&name)) else {
             return ListCachedReply { has_range: true, ..ListCachedReply::default() };
         };
+        let has_cancelled_handoff = self.handoff.cancel(&bucket);
         let range = request.range.clone().map(ListRange::from).unwrap_or_default();
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX).clamp(1, MAX_PAGE_KEYS);
         let (now, mut first, mut has_more) = (self.env.clock.now(), BTreeMap::new(), false);
@@ -96,7 +120,7 @@ impl Cache {
             version: entry.record.version,
             has_value: entry.record.value.is_some() && entry.is_fresh(now),
         });
-        ListCachedReply { keys: keys.collect(), has_more, has_range: true }
+        ListCachedReply { keys: keys.collect(), has_more, has_range: true, has_cancelled_handoff }
     }
 }
 
@@ -122,7 +146,7 @@ mod tests {
 
     fn reply(keys: &[(&'static str, u64, bool)], has_more: bool) -> ListCachedReply {
         let keys = keys.iter().map(|&(key, version, has_value)| CachedKey { key: key.into(), version, has_value });
-        ListCachedReply { keys: keys.collect(), has_more, has_range: true }
+        ListCachedReply { keys: keys.collect(), has_more, has_range: true, ..ListCachedReply::default() }
     }
 
     #[test]

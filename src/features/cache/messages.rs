@@ -372,6 +372,9 @@ pub(crate) struct ListCachedReply {
     /// Whether the receiver kept to the range, which releases before 0.5.0 ignore.
     #[prost(bool, tag = "3")]
     pub(crate) has_range: bool,
+    /// Whether this request has cancelled a handoff, whose entries may have reached a member after that had replied.
+    #[prost(bool, tag = "4")]
+    pub(crate) has_cancelled_handoff: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

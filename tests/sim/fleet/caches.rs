@@ -2,7 +2,9 @@
 
 use std::convert::Infallible;
 
+use quorate::kv::ListOptions;
 use quorate::sim::net::Link;
+use quorate::{Bucket, Kv as _};
 use serde_json::json;
 
 use super::harness::{Fleet, Instance, Setup};
@@ -98,6 +100,37 @@ fn write_that_overtakes_a_handoff_wins_even_if_it_has_left_no_entry() {
         tokio::try_join!(Box::pin(fleet.stop(&instances[2])), Box::pin(overwrite))?;
         let hits = load_all(&instances[1]).await?;
         ensure!(hits == 0, "{hits} replaced entries came back");
+        Ok(())
+    });
+}
+
+#[test]
+fn entries_in_transit_do_not_outlive_the_deletion_of_all_listed_keys() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let cache = &instances[0].cache;
+        cache.ensure(json!({"n": 1})).await.map_err(|error| error.to_string())?;
+        fleet.settle().await?;
+        load_all(&instances[0]).await?;
+        let slow = Link { delay_min: SECOND / 5, delay_max: SECOND / 5, ..Link::default() };
+        for other in &instances[..2] {
+            fleet.net.set_link(&instances[2].address, &other.address, Some(slow.clone()));
+        }
+        let flush = async {
+            let has_moved = |instance: &Instance| instance.node.layouts().newest().unwrap().leaving().next().is_some();
+            fleet.until("the owners change", || instances[..2].iter().all(has_moved)).await?;
+            let node = instances[0].node.as_cache().unwrap();
+            let listing = node.cached_keys(Bucket::new("cache").unwrap(), ListOptions::default());
+            let (listed, _) = listing.await.map_err(|error| error.to_string())?;
+            ensure!(listed.len() < KEYS, "the listing came too late to miss an entry");
+            for key in listed {
+                cache.delete(std::str::from_utf8(&key).unwrap()).await.map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(Box::pin(fleet.stop(&instances[2])), Box::pin(flush))?;
+        let hits = load_all(&instances[1]).await?;
+        ensure!(hits == 0, "{hits} entries were not listed, and came back");
         Ok(())
     });
 }
