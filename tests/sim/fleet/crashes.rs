@@ -134,3 +134,15 @@ fn stopping_member_outwaits_a_silent_one_which_is_fenced_by_then() {
         check_recovery(fleet, &load).await
     });
 }
+
+#[test]
+fn member_hands_over_its_data_while_two_crashes_wait_for_their_removal() {
+    assert_holds(Setup { remove_after: 600 * SECOND, ..Setup::default() }, async |fleet| {
+        let instances = fleet.found(7).await?;
+        fleet.crash(&instances[..2], CrashKind::Killed).await;
+        fleet.stop(&instances[6]).await?;
+        fleet.settle().await?;
+        ensure!(instances[2].has_warning("data_lost"), "the crashed members shared no partition");
+        Ok(())
+    });
+}

@@ -124,7 +124,8 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
     if !due.is_empty() && seen.scope(view, missing, RemovalKind::Lossy).closes_nothing() {
         return Some(Removal { stores: due, kind: RemovalKind::Safe, scope: None });
     }
-    let stores = &overdue & &gone;
+    // A stopping member that waited for these would fail to leave, and add its own data to the loss.
+    let stores = &(&overdue | &urgent) & &gone;
     if stores.is_empty() {
         return None;
     }
