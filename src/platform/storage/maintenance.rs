@@ -87,7 +87,8 @@ pub trait Maintenance {
         Err(StorageError::Io(format!("this store has no table files for {}", keyspace.name())))
     }
 
-    /// Moves a finished table file into the store, durably and atomically. The store must have no key in the file's range.
+    /// Moves a finished table file into the store, durably and atomically. Its entries replace the store's. No other
+    /// thread may write in the file's range during the call.
     #[doc(hidden)]
     fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError> {
         Err(StorageError::Io(format!("this store cannot add {} to {}", file.display(), keyspace.name())))

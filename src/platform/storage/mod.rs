@@ -86,13 +86,15 @@ pub enum Change {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Batch {
     changes: Vec<Change>,
+    /// The keys of records that the batch deletes or shrinks, each with the bytes that a compaction can then free.
+    garbage: Vec<(Bytes, u64)>,
 }
 
 impl Batch {
     /// Creates an empty batch.
     #[must_use]
     pub const fn new() -> Self {
-        Self { changes: Vec::new() }
+        Self { changes: Vec::new(), garbage: Vec::new() }
     }
 
     /// Stores `value` under `key`.
@@ -113,6 +115,15 @@ impl Batch {
     /// Adds the changes of `other` after this batch's own.
     pub(crate) fn append(&mut self, mut other: Self) {
         self.changes.append(&mut other.changes);
+        self.garbage.append(&mut other.garbage);
+    }
+
+    /// Reports that the batch replaces a record of `old_bytes` by one of `new_bytes`, or deletes it if that is 0. An
+    /// overwrite of a similar size does not count, because its own bytes prompt the storage engine to compact.
+    pub(crate) fn report_replaced_record(&mut self, key: &Bytes, old_bytes: usize, new_bytes: usize) {
+        if new_bytes <= old_bytes / 3 {
+            self.garbage.push((key.clone(), (key.len() + old_bytes) as u64));
+        }
     }
 
     /// Returns the changes in order.

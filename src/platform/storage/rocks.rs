@@ -10,8 +10,8 @@
 //! - `TolerateCorruptedTailRecords` accepts a truncated record, but rejects one whose pages were written out of order,
 //!   which a power loss also causes. It misses a gap between two logs, and treats a corrupt length in the last block as
 //!   the end, silently dropping acknowledged writes.
-//! - `PointInTime` always recovers a consistent past state and checks that no SST file is ahead of the WAL, but also
-//!   silently drops everything after a corrupt record.
+//! - `PointInTime` recovers a consistent past state and checks that no SST file is ahead of the WAL, but also silently
+//!   drops everything after a corrupt record. It needs `track_and_verify_wals` to stop at a gap between two logs.
 //!
 //! This module uses `PointInTime` and detects loss separately. After each sync it writes (without syncing) the highest
 //! synced sequence number to the file `SYNCED`. If the recovered WAL ends earlier, opening fails with
@@ -123,6 +123,8 @@ pub struct RocksStorage {
     uses_zstd: AtomicBool,
     /// Number of table files begun for ingestion.
     staged_files: AtomicUsize,
+    /// Whether the next start may need a staged file, because the manifest may name it. See `ingest`.
+    keeps_staged_files: Arc<AtomicBool>,
     /// The table files that the current round of polls has yet to check.
     unchecked_tables: Mutex<Vec<LiveFile>>,
     /// The first commit error. Once set, the store is read-only.
@@ -309,7 +311,7 @@ impl Storage for RocksStorage {
         if changes == 0 {
             return if durability == Durability::Flush { self.flush() } else { Ok(Committed::default()) };
         }
-        let deletions = self.measure_deletions(&ranges, &batch);
+        self.record_deletions(&ranges, &batch);
         if durability == Durability::Os {
             self.write_with_stall_retry(&ranges, &batch, &self.write)?;
         } else {
@@ -321,7 +323,6 @@ impl Storage for RocksStorage {
         if !ranges.is_empty() {
             self.has_buffered_range_deletes.store(true, Ordering::Relaxed);
         }
-        self.record_deletions(deletions);
         Ok(Committed::default())
     }
 

@@ -1,16 +1,18 @@
 //! Remembers where a keyspace has deleted data, and about how much. RocksDB knows neither.
 //!
-//! Each deletion is appended to a file, which is rewritten when its ranges are merged or compacted. The file is never
-//! synced: losing it only leaves some space to RocksDB's own compactions.
+//! Each deletion is appended to a file before it is committed. The file is rewritten when its ranges are merged or
+//! compacted. `reclaim` syncs it often enough that a power cut leaves little space to RocksDB's own compactions.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{self, File, OpenOptions};
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use prost::Message;
 use tracing::debug;
 
 use super::successor;
+use crate::platform::storage::directories::write_durably;
 use crate::platform::storage::{CompactionStep, Keyspace};
 
 const MAX_RANGES: usize = 4096;
@@ -25,9 +27,6 @@ pub(super) struct DeletedRange {
     /// The estimated size of the deleted data.
     #[prost(uint64, tag = "3")]
     pub(super) bytes: u64,
-    /// The number of keys that were deleted one by one.
-    #[prost(uint64, tag = "4")]
-    pub(super) keys: u64,
 }
 
 impl DeletedRange {
@@ -37,7 +36,6 @@ impl DeletedRange {
             self.to.clone_from(&next.to);
         }
         self.bytes = self.bytes.saturating_add(next.bytes);
-        self.keys = self.keys.saturating_add(next.keys);
     }
 
     pub(super) fn starts_after(&self, step: &CompactionStep) -> bool {
@@ -54,8 +52,7 @@ impl DeletedRange {
         let after = step.last.as_ref().map(|last| (successor(last), self.to.clone()));
         let parts = before.into_iter().chain(after).filter(|(from, to)| from < to).map(|(from, to)| {
             let share = size(&from, &to) as f64 / size(&self.from, &self.to).max(1) as f64;
-            let part_of = |total: u64| (total as f64 * share.min(1.0)) as u64;
-            Self { from, to, bytes: part_of(self.bytes), keys: part_of(self.keys) }
+            Self { from, to, bytes: (self.bytes as f64 * share.min(1.0)) as u64 }
         });
         parts.filter(|part| part.bytes > 0).collect()
     }
@@ -63,7 +60,14 @@ impl DeletedRange {
 
 /// The deleted data of one keyspace.
 pub(super) struct Garbage {
-    path: PathBuf,
+    store: PathBuf,
+    file_name: String,
+    /// Open from the first append until the next rewrite.
+    file: Option<Arc<File>>,
+    /// Whether the file ends in a torn entry, which would hide any that are appended.
+    is_torn: bool,
+    /// The size of the deletions that were appended since the last sync.
+    unsynced_bytes: u64,
     /// May overlap, and are in no order.
     ranges: Vec<DeletedRange>,
     /// The ranges of the running compaction step, kept apart from later deletions.
@@ -74,12 +78,22 @@ pub(super) struct Garbage {
 
 impl Garbage {
     pub(super) fn load(store: &Path, keyspace: Keyspace) -> Self {
-        let path = store.join(format!("DELETED-{}", keyspace.name()));
-        let contents = fs::read(&path);
-        let mut rest = contents.as_deref().unwrap_or_default();
+        let file_name = format!("DELETED-{}", keyspace.name());
+        let contents = fs::read(store.join(&file_name));
+        let stored = contents.as_deref().unwrap_or_default();
+        let mut rest = stored;
         let decoded = std::iter::from_fn(|| DeletedRange::decode_length_delimited(&mut rest).ok());
-        let ranges = decoded.filter(|range| range.from < range.to).collect();
-        Self { path, ranges, compacting: Vec::new(), is_incomplete: contents.is_err() }
+        let ranges: Vec<_> = decoded.filter(|range| range.from < range.to).collect();
+        Self {
+            store: store.to_owned(),
+            file_name,
+            file: None,
+            is_torn: encode(ranges.iter()) != stored,
+            unsynced_bytes: 0,
+            ranges,
+            compacting: Vec::new(),
+            is_incomplete: contents.is_err(),
+        }
     }
 
     pub(super) fn ranges(&self) -> impl Iterator<Item = &DeletedRange> {
@@ -92,12 +106,31 @@ impl Garbage {
 
     pub(super) fn record(&mut self, deleted: Vec<DeletedRange>) {
         let encoded = encode(deleted.iter());
+        self.unsynced_bytes = deleted.iter().fold(self.unsynced_bytes, |sum, range| sum.saturating_add(range.bytes));
         self.ranges.extend(deleted);
-        if self.ranges.len() > MAX_RANGES {
+        if self.ranges.len() > MAX_RANGES || self.is_torn {
             return self.coalesce_and_save();
         }
-        let file = OpenOptions::new().append(true).create(true).open(&self.path);
-        log_failure(file.and_then(|mut file| file.write_all(&encoded)));
+        let appended = self.append(&encoded);
+        self.is_torn = appended.is_err();
+        log_failure(appended);
+    }
+
+    fn append(&mut self, entries: &[u8]) -> std::io::Result<()> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => Arc::new(OpenOptions::new().append(true).create(true).open(self.store.join(&self.file_name))?),
+        };
+        (&**self.file.insert(file)).write_all(entries)
+    }
+
+    /// Returns the file if the caller must sync it, because it has unsynced deletions of at least `bytes`.
+    pub(super) fn take_unsynced(&mut self, bytes: u64) -> Option<Arc<File>> {
+        if self.unsynced_bytes < bytes {
+            return None;
+        }
+        self.unsynced_bytes = 0;
+        self.file.clone()
     }
 
     /// Sets the ranges that overlap `step` aside, and returns them. Those of a failed step count as before.
@@ -127,8 +160,10 @@ impl Garbage {
             let median = *sizes.select_nth_unstable(self.ranges.len() / 2).1;
             self.merge_neighbours(|range, next| combined(range, next) <= median);
         }
-        let temporary = self.path.with_extension("new");
-        log_failure(fs::write(&temporary, encode(self.ranges())).and_then(|()| fs::rename(&temporary, &self.path)));
+        self.file = None;
+        let saved = write_durably(&self.store, &self.file_name, &encode(self.ranges()));
+        self.is_torn = saved.is_err();
+        log_failure(saved);
     }
 
     fn merge_neighbours(&mut self, should_merge: impl Fn(&DeletedRange, &DeletedRange) -> bool) {
@@ -146,7 +181,7 @@ fn encode<'a>(ranges: impl Iterator<Item = &'a DeletedRange>) -> Vec<u8> {
     ranges.flat_map(Message::encode_length_delimited_to_vec).collect()
 }
 
-fn log_failure(written: io::Result<()>) {
+pub(super) fn log_failure(written: Result<(), impl std::error::Error>) {
     if let Err(error) = written {
         debug!(%error, "cannot record deleted ranges; after a restart, their disk space may return later");
     }
@@ -157,7 +192,7 @@ mod tests {
     use super::*;
 
     fn range(from: u32, to: u32, bytes: u64) -> DeletedRange {
-        DeletedRange { from: from.to_be_bytes().into(), to: to.to_be_bytes().into(), bytes, keys: 0 }
+        DeletedRange { from: from.to_be_bytes().into(), to: to.to_be_bytes().into(), bytes }
     }
 
     #[test]
@@ -172,6 +207,15 @@ mod tests {
         assert!(reloaded.ranges().count() <= MAX_RANGES);
         assert_eq!(reloaded.bytes(), 5_020_000);
         assert!(reloaded.ranges().any(|found| *found == range(50_000, 55_000, 5_000_000)));
+    }
+
+    #[test]
+    fn torn_entry_hides_no_later_deletion() {
+        let dir = tempfile::tempdir().unwrap();
+        let entries = encode([range(1, 2, 100), range(3, 4, 20)].iter());
+        fs::write(dir.path().join("DELETED-objects"), &entries[..entries.len() - 3]).unwrap();
+        Garbage::load(dir.path(), Keyspace::Objects).record(vec![range(5, 6, 3)]);
+        assert_eq!(Garbage::load(dir.path(), Keyspace::Objects).bytes(), 103);
     }
 
     #[test]

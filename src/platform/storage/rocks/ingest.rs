@@ -1,18 +1,26 @@
 //! Writes table files beside the store, and adds them to it.
+//!
+//! RocksDB gives a staged file a second name, and records that name in its manifest. If the manifest's sync fails, RocksDB
+//! removes the name, although the record may have reached the disk. The staged file is then kept, so that the next start
+//! can restore the name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
+use tracing::warn;
 
+use super::open::open_leniently;
 use super::tuning::last_level_options;
 use super::{RocksStorage, write_error};
-use crate::platform::storage::directories::with_path;
+use crate::platform::storage::directories::{sync, with_path};
 use crate::platform::storage::{Keyspace, StorageError, TableFile};
 
+/// The error of a file whose range has keys in a memtable. RocksDB has no error kind for that.
+const NEEDS_FLUSH: &str = "requires flush";
 const EXTENSION: &str = "staged";
 
 /// Indexed by keyspace. A writer borrows its options.
@@ -21,6 +29,7 @@ static OPTIONS: LazyLock<[Options; Keyspace::ALL.len()]> = LazyLock::new(|| Keys
 struct StagedFile {
     writer: SstFileWriter<'static>,
     path: PathBuf,
+    is_kept: Arc<AtomicBool>,
 }
 
 impl TableFile for StagedFile {
@@ -40,7 +49,9 @@ impl TableFile for StagedFile {
 impl Drop for StagedFile {
     fn drop(&mut self) {
         // An ingested file has been moved, and the next start removes any other.
-        let _ = fs::remove_file(&self.path);
+        if !self.is_kept.load(Ordering::Acquire) {
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -50,7 +61,8 @@ impl RocksStorage {
         let path = self.path.join(format!("{}-{number}.{EXTENSION}", keyspace.name()));
         // A file that a crash has left may be a second link to a live table file, which must not be overwritten.
         with_path(&path, fs::File::create_new(&path))?;
-        let file = StagedFile { writer: SstFileWriter::create(&OPTIONS[keyspace as usize]), path };
+        let writer = SstFileWriter::create(&OPTIONS[keyspace as usize]);
+        let file = StagedFile { writer, path, is_kept: Arc::clone(&self.keeps_staged_files) };
         file.writer.open(&file.path).map_err(|error| write_error(&error))?;
         Ok(Box::new(file))
     }
@@ -59,20 +71,53 @@ impl RocksStorage {
         self.writable()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        // Such a flush would stop all writes. Only recent deletions in the file's range can require it.
+        // RocksDB would stop all writes for its own flush.
         options.set_allow_blocking_flush(false);
-        self.db
-            .ingest_external_file_cf_opts(self.family(keyspace)?, &options, vec![path])
-            .map_err(|error| write_error(&error))
+        let family = self.family(keyspace)?;
+        let ingest = || self.db.ingest_external_file_cf_opts(family, &options, vec![path]);
+        let result = match ingest() {
+            Err(error) if error.as_ref().contains(NEEDS_FLUSH) => self.db.flush_cf(family).and_then(|()| ingest()),
+            result => result,
+        };
+        // A failed write of the manifest also stops all other writes.
+        if result.is_err() && self.probe().is_err() {
+            self.keeps_staged_files.store(true, Ordering::Release);
+        }
+        result.map_err(|error| write_error(&error))
     }
 }
 
-/// Removes the files that an earlier process was writing.
-pub(super) fn remove_staged_files(store: &Path) -> Result<(), StorageError> {
+/// Lists the files that an earlier process was writing.
+pub(super) fn staged_files(store: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    let mut staged = Vec::new();
     for entry in with_path(store, fs::read_dir(store))? {
         let path = with_path(store, entry)?.path();
         if path.extension().is_some_and(|extension| extension == EXTENSION) {
-            with_path(&path, fs::remove_file(&path))?;
+            staged.push(path);
+        }
+    }
+    Ok(staged)
+}
+
+/// Restores each missing table file from a staged file of its keyspace and size. RocksDB checks the file's ID when it
+/// opens it. Any other damage is left to the checks of a start.
+pub(super) fn restore_tables(store: &Path, staged: &[PathBuf]) -> Result<(), StorageError> {
+    if staged.is_empty() {
+        return Ok(());
+    }
+    let tables = open_leniently(store).ok().and_then(|db| db.live_files().ok());
+    for table in tables.unwrap_or_default() {
+        let path = store.join(table.name.trim_start_matches('/'));
+        let is_match = |file: &&PathBuf| {
+            file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&table.column_family_name))
+                && file.metadata().is_ok_and(|found| found.len() == table.size as u64)
+        };
+        if !path.exists()
+            && let Some(file) = staged.iter().find(is_match)
+        {
+            warn!(path = %path.display(), "restoring a table file whose ingestion had failed");
+            with_path(&path, fs::hard_link(file, &path))?;
+            sync(store)?;
         }
     }
     Ok(())

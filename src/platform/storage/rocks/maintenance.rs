@@ -45,6 +45,7 @@ impl Maintenance for RocksStorage {
     }
 
     fn poll_garbage(&self) -> Result<u64, StorageError> {
+        self.sync_deletions();
         self.check_next_tables().map(|()| self.garbage_bytes())
     }
 

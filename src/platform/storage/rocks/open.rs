@@ -9,9 +9,9 @@ use rocksdb::{DB, IteratorMode, Options, ReadOptions, ReadTier, WriteOptions};
 use super::damage::DamageMarker;
 use super::garbage::Garbage;
 use super::lock::StoreLock;
-use super::tuning::{db_options, families};
+use super::tuning::{can_verify_logs, db_options, families};
 use super::watermark::SyncWatermark;
-use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, open_error, tables};
+use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, ingest, open_error, tables};
 use crate::platform::storage::directories::{self, Directories, with_path};
 use crate::platform::storage::{Keyspace, StorageError};
 use crate::protocol::types::sync::Mutex;
@@ -38,31 +38,38 @@ impl RocksStorage {
         directories::finish_salvage(data_dir)?;
         with_path(&path, create_durably(&path))?;
         let lock = StoreLock::acquire(&path)?;
+        let staged = ingest::staged_files(&path)?;
+        ingest::restore_tables(&path, &staged)?;
         if !options.accept_loss {
             verify(&path, options)?;
         }
         // The copy of an abandoned salvage becomes outdated now, and must not be installed if the store is reset later.
         directories::remove_if_present(&data_dir.join(directories::SALVAGED))?;
-        super::ingest::remove_staged_files(&path)?;
+        staged.iter().try_for_each(|file| with_path(file, std::fs::remove_file(file)))?;
         let damage = DamageMarker::load(&path);
-        let families =
-            families(options, disk_space(&path).map_or(0, |disk| reserve(disk.total)), damage.get().is_none());
-        let db = DB::open_cf_descriptors(&db_options(options), &path, families).map_err(|error| open_error(&error))?;
+        let reserve = disk_space(&path).map_or(0, |disk| reserve(disk.total));
+        let open = |options: &RocksOptions| {
+            let families = families(options, reserve, damage.get().is_none());
+            DB::open_cf_descriptors(&db_options(options, &path), &path, families).map_err(|error| open_error(&error))
+        };
+        if !can_verify_logs(options, &path) {
+            // This leaves one intact log. The next power cut needs the check, which cannot be turned on later.
+            drop(open(options)?);
+        }
+        let db = open(&RocksOptions { accept_loss: false, ..options.clone() })?;
         let synced = SyncWatermark::create(&path, db.latest_sequence_number())?;
-        Ok(Self { synced: Some(synced), damage: Some(damage), ..Self::new(db, lock, data_dir, options) })
+        let store = Self { synced: Some(synced), damage: Some(damage), ..Self::new(db, lock, data_dir, options) };
+        store.record_earlier_deletions();
+        Ok(store)
     }
 
     /// Opens a damaged store read-only, skipping corrupt parts of its WAL. Changes no file.
     #[cfg(feature = "cli")]
     pub(crate) fn open_damaged(data_dir: &Path) -> Result<Self, StorageError> {
         reject_snapshot(data_dir)?;
-        let (path, options) = (data_dir.join(DIRECTORY), RocksOptions::default());
+        let path = data_dir.join(DIRECTORY);
         let lock = StoreLock::acquire(&path)?;
-        // WAL tracking stays on: without it, RocksDB 11 crashes in a read-only open of a store that has tracked WALs.
-        let mut lenient = db_options(&options);
-        lenient.set_paranoid_checks(false);
-        lenient.set_wal_recovery_mode(rocksdb::DBRecoveryMode::SkipAnyCorruptedRecord);
-        Ok(Self::new(open_read_only(&path, &lenient, &options)?, lock, data_dir, &options))
+        Ok(Self::new(open_leniently(&path)?, lock, data_dir, &RocksOptions::default()))
     }
 
     /// Opens the store in a member's part of a snapshot read-only, with little memory and few open files.
@@ -71,7 +78,7 @@ impl RocksStorage {
         let options = RocksOptions { block_cache: 8 << 20, max_open_files: 32, ..RocksOptions::default() };
         let path = part.join(DIRECTORY);
         let lock = StoreLock::acquire(&path)?;
-        Ok(Self::new(open_read_only(&path, &db_options(&options), &options)?, lock, part, &options))
+        Ok(Self::new(open_read_only(&path, &db_options(&options, &path), &options)?, lock, part, &options))
     }
 
     /// Returns the reason that [`RocksStorage::open`] would refuse this store, if any.
@@ -104,6 +111,7 @@ impl RocksStorage {
             has_buffered_range_deletes: Default::default(),
             uses_zstd: Default::default(),
             staged_files: Default::default(),
+            keeps_staged_files: Default::default(),
             unchecked_tables: Default::default(),
             failed: OnceLock::new(),
             space_waiters: Default::default(),
@@ -131,6 +139,16 @@ fn open_read_only(path: &Path, db: &Options, options: &RocksOptions) -> Result<D
     DB::open_cf_descriptors_read_only(db, path, families(options, 0, false), false).map_err(|error| open_error(&error))
 }
 
+/// Opens a store read-only, even if it lacks table files or parts of its WAL.
+pub(super) fn open_leniently(path: &Path) -> Result<DB, StorageError> {
+    let options = RocksOptions::default();
+    // WAL tracking stays on: without it, RocksDB 11 crashes in a read-only open of a store that has tracked WALs.
+    let mut lenient = db_options(&options, path);
+    lenient.set_paranoid_checks(false);
+    lenient.set_wal_recovery_mode(rocksdb::DBRecoveryMode::SkipAnyCorruptedRecord);
+    open_read_only(path, &lenient, &options)
+}
+
 /// Checks that the store has every table file and synced write, and that its node state is readable. Changes no file.
 fn verify(path: &Path, options: &RocksOptions) -> Result<(), StorageError> {
     match SyncWatermark::read(path)? {
@@ -153,7 +171,7 @@ pub(super) fn open_and_read(
     keyspaces: &[Keyspace],
     end: Option<&[u8]>,
 ) -> Result<(), StorageError> {
-    let db = open_read_only(path, &db_options(options), options)?;
+    let db = open_read_only(path, &db_options(options, path), options)?;
     tables::check(&db, path)?;
     let recovered = db.latest_sequence_number();
     if recovered < synced {

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use rocksdb::properties::{self, PropName};
 use rocksdb::{LiveFile, Range};
 
-use super::garbage::DeletedRange;
+use super::garbage::{DeletedRange, Garbage, log_failure};
 use super::maintenance::steps;
 use super::{RocksStorage, successor, write_error};
 use crate::platform::storage::{Batch, Change, CompactionPlan, Keyspace, Storage, StorageError, Urgency, Usage};
+use crate::protocol::types::sync::Mutex;
 
 /// The keyspaces in which the deletions of single keys count.
 const SAMPLED_KEYSPACES: [Keyspace; 3] = [Keyspace::Objects, Keyspace::Index, Keyspace::Hints];
@@ -17,35 +18,49 @@ const SAMPLED_KEYSPACES: [Keyspace; 3] = [Keyspace::Objects, Keyspace::Index, Ke
 const SAMPLES_PER_BATCH: usize = 8;
 /// The typical size of an index entry on disk.
 const INDEX_ENTRY_BYTES: usize = 40;
+/// The size of the deletions that a power cut can make a keyspace forget.
+const MAX_UNSYNCED_BYTES: u64 = 4 << 20;
 
-/// The deletions of a commit, indexed by keyspace.
-type Deletions = [Vec<DeletedRange>; Keyspace::ALL.len()];
+/// Represents keys, each with a deleted size, by the first of each of a few groups.
+fn sample<T>(keys: &[T], key_and_size: impl Fn(&T) -> (&Bytes, u64)) -> Vec<DeletedRange> {
+    let range = |group: &[T]| {
+        let (first, _) = key_and_size(&group[0]);
+        let bytes = group.iter().map(|key| key_and_size(key).1).sum();
+        DeletedRange { from: first.to_vec(), to: successor(first), bytes }
+    };
+    keys.chunks(keys.len().div_ceil(SAMPLES_PER_BATCH).max(1)).map(range).collect()
+}
 
-#[derive(Default)]
-struct EntryCounts {
-    /// Deletion markers.
-    deletions: u64,
-    /// Bytes per stored value, including overwritten ones.
-    mean_size: u64,
+/// Syncs the record of deletions if it has at least `bytes` of unsynced ones. Other commits do not wait for that.
+fn sync(garbage: &Mutex<Garbage>, bytes: u64) {
+    let unsynced = garbage.lock().take_unsynced(bytes);
+    log_failure(unsynced.map_or(Ok(()), |file| file.sync_data()));
 }
 
 impl RocksStorage {
-    /// Estimates the deletions of a commit. Call before committing it.
-    pub(super) fn measure_deletions(&self, ranges: &[(Keyspace, Bytes, Bytes)], batch: &Batch) -> Deletions {
-        let mut deletions = Deletions::default();
+    /// Records the deletions of a commit. Call before committing it.
+    pub(super) fn record_deletions(&self, ranges: &[(Keyspace, Bytes, Bytes)], batch: &Batch) {
+        let mut deletions: [Vec<DeletedRange>; Keyspace::ALL.len()] = Default::default();
         for keyspace in SAMPLED_KEYSPACES {
-            deletions[keyspace as usize] = self.sample_deleted_keys(keyspace, batch);
+            deletions[keyspace as usize] = if keyspace == Keyspace::Objects && !batch.garbage.is_empty() {
+                sample(&batch.garbage, |(key, bytes)| (key, *bytes))
+            } else {
+                self.estimate_deleted_keys(keyspace, batch)
+            };
         }
         for (keyspace, from, to) in ranges {
             // Even a range that is only in the buffers must change the total, which the worker watches.
             let bytes = self.size_in_tables(*keyspace, from, to).max(1);
-            deletions[*keyspace as usize].push(DeletedRange { from: from.to_vec(), to: to.to_vec(), bytes, keys: 0 });
+            deletions[*keyspace as usize].push(DeletedRange { from: from.to_vec(), to: to.to_vec(), bytes });
         }
-        deletions
+        for (garbage, deleted) in self.garbage.iter().zip(deletions).filter(|(_, deleted)| !deleted.is_empty()) {
+            garbage.lock().record(deleted);
+            sync(garbage, MAX_UNSYNCED_BYTES);
+        }
     }
 
     /// Takes the size of the first deleted value as typical.
-    fn sample_deleted_keys(&self, keyspace: Keyspace, batch: &Batch) -> Vec<DeletedRange> {
+    fn estimate_deleted_keys(&self, keyspace: Keyspace, batch: &Batch) -> Vec<DeletedRange> {
         let keys = batch.changes().iter().filter_map(|change| match change {
             Change::Delete(changed, key) if *changed == keyspace => Some(key),
             _ => None,
@@ -55,48 +70,35 @@ impl RocksStorage {
         let value_size = || Some(self.db.get_pinned_cf(self.family(keyspace).ok()?, first).ok()??.len());
         let size =
             if keyspace == Keyspace::Index { INDEX_ENTRY_BYTES } else { first.len() + value_size().unwrap_or(0) };
-        keys.chunks(keys.len().div_ceil(SAMPLES_PER_BATCH))
-            .map(|chunk| DeletedRange {
-                from: chunk[0].to_vec(),
-                to: successor(chunk[0]),
-                bytes: (size * chunk.len()) as u64,
-                keys: chunk.len() as u64,
-            })
-            .collect()
+        sample(&keys, |key| (*key, size as u64))
     }
 
-    pub(super) fn record_deletions(&self, deletions: Deletions) {
-        for (garbage, deleted) in self.garbage.iter().zip(deletions).filter(|(_, deleted)| !deleted.is_empty()) {
-            garbage.lock().record(deleted);
-        }
+    pub(super) fn sync_deletions(&self) {
+        self.garbage.iter().for_each(|garbage| sync(garbage, 1));
     }
 
     /// Returns the estimated size of all deleted data.
     pub(super) fn garbage_bytes(&self) -> u64 {
-        for keyspace in SAMPLED_KEYSPACES {
-            let garbage = &self.garbage[keyspace as usize];
-            if std::mem::take(&mut garbage.lock().is_incomplete) {
-                let counts = self.count_entries(keyspace);
-                let bytes = counts.mean_size.saturating_mul(counts.deletions).saturating_sub(garbage.lock().bytes());
-                let everywhere = DeletedRange { from: Vec::new(), to: vec![u8::MAX; 16], bytes, keys: 0 };
-                garbage.lock().record(Vec::from_iter((bytes > 0).then_some(everywhere)));
-            }
-        }
         self.garbage.iter().fold(0, |total, garbage| total.saturating_add(garbage.lock().bytes()))
     }
 
-    /// Counts a keyspace's entries. Reads from every table file that is not open.
-    fn count_entries(&self, keyspace: Keyspace) -> EntryCounts {
-        let Ok(family) = self.family(keyspace) else { return EntryCounts::default() };
-        let tables = self.db.property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
-        let count = |label: &str| -> Option<u64> {
-            tables.as_ref()?.split(';').find_map(|field| field.trim().strip_prefix(label)?.parse().ok())
-        };
-        let property = |name: &PropName| self.property(keyspace, name);
-        let deletions = count("# deletions=").unwrap_or(0) + property(properties::NUM_DELETES_ACTIVE_MEM_TABLE);
-        let entries = count("# entries=").unwrap_or(0) + property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
-        let size = property(properties::LIVE_SST_FILES_SIZE) + property(properties::CUR_SIZE_ACTIVE_MEM_TABLE);
-        EntryCounts { deletions, mean_size: size / entries.saturating_sub(deletions).max(1) }
+    /// Estimates the deletions in a store that has no record of them. Call it only while opening the store: RocksDB reads
+    /// from every table file for this, and holds the mutex that all writes need.
+    pub(super) fn record_earlier_deletions(&self) {
+        for keyspace in SAMPLED_KEYSPACES {
+            let mut garbage = self.garbage[keyspace as usize].lock();
+            let Some(family) = self.family(keyspace).ok().filter(|_| garbage.is_incomplete) else { continue };
+            let tables = self.db.property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
+            let count = |label: &str| -> Option<u64> {
+                tables.as_ref()?.split(';').find_map(|field| field.trim().strip_prefix(label)?.parse().ok())
+            };
+            let deletions = count("# deletions=").unwrap_or(0);
+            let values = count("# entries=").unwrap_or(0).saturating_sub(deletions);
+            let mean_size = self.property(keyspace, properties::LIVE_SST_FILES_SIZE) / values.max(1);
+            let bytes = mean_size.saturating_mul(deletions);
+            let everywhere = DeletedRange { from: Vec::new(), to: vec![u8::MAX; 16], bytes };
+            garbage.record(Vec::from_iter((bytes > 0).then_some(everywhere)));
+        }
     }
 
     pub(super) fn plan(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
@@ -121,15 +123,11 @@ impl RocksStorage {
         let steps = steps(keyspace, files);
         let mut usages = vec![Usage::default(); steps.len()];
         let ranges: Vec<_> = self.garbage[keyspace as usize].lock().ranges().cloned().collect();
-        // A collected tombstone is small, but the value that it replaced may still be in a file.
-        let has_keys = keyspace == Keyspace::Objects && ranges.iter().any(|range| range.keys > 0);
-        let mean_size = if has_keys { self.count_entries(keyspace).mean_size } else { 0 };
         for range in ranges {
-            let bytes = range.bytes.max(range.keys.saturating_mul(mean_size));
             let first = steps.partition_point(|step| range.starts_after(step));
             let end = steps.partition_point(|step| !range.ends_before(step));
             for usage in &mut usages[first..end] {
-                usage.garbage = usage.garbage.saturating_add(bytes / (end - first) as u64);
+                usage.garbage = usage.garbage.saturating_add(range.bytes / (end - first) as u64);
             }
         }
         let base_level = self.property(keyspace, properties::BASE_LEVEL);

@@ -1,5 +1,8 @@
 //! RocksDB options for the database and for each column family.
 
+use std::fs::{self, DirEntry};
+use std::path::Path;
+
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, ColumnFamilyDescriptor,
     DBCompressionType, DBRecoveryMode, DataBlockIndexType, LogLevel, MergeOperands, Options,
@@ -24,8 +27,15 @@ const FEW_RANGE_DELETIONS: &str = "memtable_max_range_deletions=1000";
 /// Size of the write buffers from which they keep insert hints. Each takes 250 bytes, which would fill a smaller memtable.
 const MIN_HINTED_BUFFERS: usize = 64 << 20;
 
-pub(super) fn db_options(options: &RocksOptions) -> Options {
-    let mut db = Options::default().get_options_from_string(SHORT_SYNCS).expect("RocksDB knows these options");
+/// Ends a table block before an entry that would overfill it. By default, a large value joins the small ones before it,
+/// and a read of any of them then loads it too. 100 would turn the rule off.
+const SEPARATE_LARGE_VALUES: &str = "block_based_table_factory={block_size_deviation=99}";
+
+/// Returns the options for the store in `path`.
+pub(super) fn db_options(options: &RocksOptions, path: &Path) -> Options {
+    // A power cut can take the unsynced end of one log and spare the next. Replay must stop at that gap.
+    let settings = format!("{SHORT_SYNCS};track_and_verify_wals={}", can_verify_logs(options, path));
+    let mut db = Options::default().get_options_from_string(settings).expect("RocksDB knows these options");
     db.create_if_missing(true);
     db.create_missing_column_families(true);
     db.set_paranoid_checks(true);
@@ -46,6 +56,14 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db.set_keep_log_file_num(2);
     db.set_max_log_file_size(4 << 20);
     db
+}
+
+/// Returns whether RocksDB may check that each log continues the previous one. It then refuses a store that has no log,
+/// which a power cut during the first start can leave.
+pub(super) fn can_verify_logs(options: &RocksOptions, path: &Path) -> bool {
+    let is_log = |file: DirEntry| file.path().extension().is_some_and(|extension| extension == "log");
+    let is_new = !path.join("CURRENT").exists();
+    !options.accept_loss && (is_new || fs::read_dir(path).into_iter().flatten().flatten().any(is_log))
 }
 
 /// Describes all column families, which share one block cache. `reserve` is the disk space kept free, in bytes.
@@ -116,9 +134,7 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     // Filters stay whole and pinned, at 10 bits per key: RocksDB ignores a corrupt filter, but a corrupt filter
     // partition makes its whole file unreadable.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-    let mut family = Options::default()
-        .get_options_from_string(memtable_settings(keyspace, options))
-        .expect("RocksDB knows these options");
+    let mut family = Options::default();
     family.set_write_buffer_size(options.write_buffers / 4);
     family.set_max_compaction_bytes(COMPACTION_INPUT);
     family.set_compression_type(DBCompressionType::Lz4);
@@ -142,7 +158,8 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
         Some(Keyspace::Meta | Keyspace::Hints) | None => {}
     }
     family.set_block_based_table_factory(&table);
-    family
+    let settings = format!("{};{SEPARATE_LARGE_VALUES}", memtable_settings(keyspace, options));
+    family.get_options_from_string(settings).expect("RocksDB knows these options")
 }
 
 /// Lets an insert search the memtable from the last one in its partition, instead of from the top.
