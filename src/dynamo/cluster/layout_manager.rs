@@ -25,7 +25,7 @@ use super::releases::MemberReleases;
 use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Replica, ReplicaError, remove_old_copies};
 use crate::platform::env::{Bug, Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage};
@@ -519,7 +519,7 @@ impl LayoutManager {
                         && (is_rolled_back || !may_have_only_copy(next.newest(), bucket))
                         && !majority_of_owners_removed(&previous, &next, partition, bucket)
                 };
-                inner.replica.forget(partition, Arc::new(filter)).await?;
+                remove_old_copies(&inner.replica, partition, Arc::new(filter)).await?;
                 if placements(snapshot.chain.live())
                     .iter()
                     .all(|bucket| snapshot.view().may_delete(partition, bucket.as_ref()))

@@ -47,7 +47,7 @@ async fn work(context: &NodeContext, worker: &Worker) -> Result<(), ReplicaError
     while let Some(layout) = layout_manager.newest() {
         replica.retry_if_overloaded(|| indexes.follow(&layout)).await?;
         let mut due = indexes.all();
-        due.retain(|index| index.phase() != IndexPhase::Built);
+        due.retain(|index| index.has_work());
         let passed = due.iter().filter_map(|index| match index.phase() {
             IndexPhase::Building(cursor) => Some(u64::from(cursor.partition)),
             IndexPhase::Built | IndexPhase::Dropped => None,

@@ -327,7 +327,13 @@ impl Transfers {
                 // A newer layout may need different transfers.
                 return Err(TransferError::NotYet);
             }
-            let (held, scanned_bytes) = match replica.inventory(partition, after.clone(), PAGE as usize).await {
+            // A run has few local keys, so most of an inventory would lie beyond the page.
+            let inventory = if loader.is_staging() {
+                Ok(Default::default())
+            } else {
+                replica.inventory(partition, after.clone(), PAGE as usize).await
+            };
+            let (held, scanned_bytes) = match inventory {
                 Ok((inventory, bytes)) => (inventory.encode(), bytes as u64),
                 Err(ReplicaError::Overloaded) => {
                     drop(guard);
@@ -452,13 +458,14 @@ impl Transfers {
         let snapshot =
             layout_manager.snapshot().ok_or_else(|| ReplicaError::Malformed("this node is not in a cluster".into()))?;
         let requests = merge_requests(snapshot.newest(), *window, entries, epoch, MergeCause::Repair)?;
-        let is_old_owner = requests.first().is_some_and(|first| {
+        let may_serve_reads = requests.first().is_some_and(|first| {
             let bucket = bucket_of(&first.place.stored);
-            replicas_of(&snapshot.chain.live()[0], first.place.partition, bucket.as_ref())
-                .stores()
-                .any(|store| store == snapshot.me)
+            let live = snapshot.chain.live();
+            let synced = live.iter().filter(|layout| snapshot.view().own().synced.contains(&layout.version()));
+            let is_owner = |layout| replicas_of(layout, first.place.partition, bucket.as_ref()).contains(snapshot.me);
+            synced.chain(&live[..1]).any(is_owner)
         });
-        if is_last || is_old_owner { loader.merge(&requests).await } else { loader.stage(requests).await }
+        if is_last || may_serve_reads { loader.merge(&requests).await } else { loader.stage(requests).await }
     }
 
     /// Loads a transfer's resume key and the layout version it is for.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::scan::Limit;
+use super::secondary::job_len;
 use super::shard::{Loaded, Op, Shard};
 use super::{MergeRequest, Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
@@ -39,7 +40,15 @@ impl Replica {
     pub(crate) async fn merge_many(&self, requests: &[MergeRequest]) -> BulkResult {
         let mut quarantined = 0;
         let partitions = requests.chunk_by(|one, next| one.place.partition == next.place.partition);
-        for requests in partitions.flat_map(|requests| requests.chunks(KEYS_PER_JOB)) {
+        let indexes = self.inner.indexes.load_full();
+        let entries = |request: &MergeRequest| indexes.estimate_entries(&request.place.stored, &request.record);
+        let mut jobs = Vec::new();
+        for mut rest in partitions.flat_map(|requests| requests.chunks(KEYS_PER_JOB)) {
+            while let Some(job) = rest.split_off(..job_len(rest, entries)).filter(|job| !job.is_empty()) {
+                jobs.push(job);
+            }
+        }
+        for requests in jobs {
             let job = || async {
                 self.inject_overload()?;
                 let (outcome, merged) = oneshot::channel();
@@ -70,7 +79,7 @@ impl Shard {
     }
 
     /// Loads the keys that one short scan reaches. The merge looks up the others, and handles any damage.
-    fn load_neighbours(&self, requests: &[MergeRequest]) -> Option<BTreeMap<Bytes, Loaded>> {
+    pub(super) fn load_neighbours(&self, requests: &[MergeRequest]) -> Option<BTreeMap<Bytes, Loaded>> {
         let keys = || requests.iter().map(|request| &request.place.stored);
         let scan = self.storage.scan(Keyspace::Objects, Included(keys().min()?), Included(keys().max()?));
         let local = Limit::keys(2 * requests.len()).collect(scan, Bytes::len).ok()?;

@@ -165,6 +165,11 @@ impl Census {
         }
     }
 
+    /// Returns the number of keys with a value in some generations of one bucket.
+    pub(super) fn count_keys(&self, generations: &Span) -> u64 {
+        self.tally(generations.partition).map_or(0, |tally| tally.sizes.count_keys(generations))
+    }
+
     pub(super) fn is_counted(&self, partition: PartitionId) -> bool {
         self.tally(partition).is_some_and(|tally| tally.counted_through.is_none())
     }

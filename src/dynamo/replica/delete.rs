@@ -1,5 +1,5 @@
-//! Permanent deletion of local data: of a purged bucket, of a partition that this node starts to own afresh, or of one
-//! whose new owners have all its keys.
+//! Permanent deletion of local data: of a purged bucket, of a partition that was rolled back, or of one whose new owners
+//! have all its keys.
 //!
 //! Each step deletes a chunk of objects, as ranges where it can, in one batch with their index entries and derived rows.
 //! A purge reads no records. It leaves the census of the old generations alone, and removes that with their last key.
@@ -16,6 +16,7 @@ use super::index::index_digest;
 use super::leaves::Element;
 use super::place::bucket_of;
 use super::scan::{Chunk, Limit, Span, end_of, successor};
+use super::secondary::job_len;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
@@ -23,7 +24,7 @@ use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Bucket, Digest, PartitionId};
 
-const KEYS_PER_STEP: usize = 1024;
+const STEP: Limit = Limit::keys(1024);
 const PURGED_KEYS_PER_STEP: usize = 4096;
 /// Maximum buckets that one step of a search skips.
 const SEEKS_PER_STEP: usize = 64;
@@ -73,8 +74,8 @@ impl Deletion {
     }
 
     /// Reads the first keys of a span, including those that lack a record or an index entry.
-    fn read(storage: &dyn Storage, grid: Grid, span: &Span) -> Result<Chunk<Vec<Self>>, StorageError> {
-        let records = span.read_records(storage, Limit::keys(KEYS_PER_STEP))?;
+    fn read(storage: &dyn Storage, grid: Grid, span: &Span, limit: Limit) -> Result<Chunk<Vec<Self>>, StorageError> {
+        let records = span.read_records(storage, limit)?;
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
             let record = record.ok();
@@ -114,7 +115,8 @@ impl Replica {
             && let Some(after) = self.skip_to_bucket(partition, after, &filter).await?
         {
             let count;
-            (count, next) = self.delete_chunk(Span::of(partition).after(&after), Arc::clone(&filter), |_| true).await?;
+            (count, next) =
+                self.delete_chunk(Span::of(partition).after(&after), STEP, Arc::clone(&filter), |_| true).await?;
             deleted += count;
         }
         Ok(deleted)
@@ -153,17 +155,24 @@ impl Replica {
 
     /// Deletes those of a span's first objects that both filters select on the storage thread. Returns their number and
     /// the key to resume after.
-    async fn delete_chunk(
+    pub(super) async fn delete_chunk(
         &self,
         span: Span,
+        limit: Limit,
         buckets: BucketFn<bool>,
         objects: impl Fn(&Deletion) -> bool + Send + 'static,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let partition = span.partition;
         let grid = self.inner.grid;
-        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span);
+        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, limit);
         let step = self.scan_step(span, read, move |shard, chunk| {
-            let Chunk { items, next } = chunk?;
+            let mut chunk = chunk?;
+            let indexes = shard.indexes.load();
+            let entries = |object: &Deletion| {
+                object.record.as_ref().map_or(0, |record| indexes.estimate_entries(&object.stored, record))
+            };
+            chunk.truncate(job_len(&chunk.items, entries), |object| &object.stored);
+            let Chunk { items, next } = chunk;
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
             let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
             let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
@@ -196,7 +205,7 @@ impl Replica {
                 object.indexed_digest.is_some_and(|digest| covered.get(&object.stored) == Some(&digest))
             };
             let count;
-            (count, next) = self.delete_chunk(span, Arc::clone(&buckets), is_unchanged).await?;
+            (count, next) = self.delete_chunk(span, STEP, Arc::clone(&buckets), is_unchanged).await?;
             deleted += count;
         }
         Ok(deleted)
@@ -337,14 +346,17 @@ impl Shard {
                 None => changes.doubt_leaves(partition, stored),
             }
         }
-        for keyspace in [Keyspace::Index, Keyspace::Objects] {
-            for run in runs {
-                match run {
-                    [first, .., last] if run.len() >= MIN_RANGE_KEYS => {
-                        changes.ranges.push((keyspace, first.stored.clone(), successor(&last.stored)));
-                    }
-                    _ => run.iter().for_each(|object| changes.batch.delete(keyspace, object.stored.clone())),
-                }
+        for run in runs {
+            if let [first, .., last] = run
+                && run.len() >= MIN_RANGE_KEYS
+            {
+                changes.delete_objects(&first.stored, &successor(&last.stored));
+                continue;
+            }
+            for Deletion { stored, record, .. } in *run {
+                changes.batch.delete(Keyspace::Index, stored.clone());
+                changes.batch.delete(Keyspace::Objects, stored.clone());
+                record.iter().for_each(|record| changes.batch.report_replaced_record(stored, record.len(), 0));
             }
         }
         changes.commit(Durability::Flush)?;

@@ -52,6 +52,11 @@ impl<'a> Changes<'a> {
         self.count(partition, stored, old, new);
     }
 
+    /// Deletes the records and index entries of a half-open range. The caller must adjust the derived rows.
+    pub(super) fn delete_objects(&mut self, from: &Bytes, to: &Bytes) {
+        self.ranges.extend([Keyspace::Index, Keyspace::Objects].map(|keyspace| (keyspace, from.clone(), to.clone())));
+    }
+
     /// Deletes all of a span's rows in the Merkle keyspace, readable or not.
     pub(super) fn delete_rows(&mut self, span: Span) {
         self.shard.chunk_reads.invalidate_partition(span.partition);

@@ -22,6 +22,7 @@ use super::derived::Changes;
 use super::expiry_holds::ExpiryHolds;
 use super::leaves::{decode_sum, no_rest};
 use super::place::leaf_key;
+use super::secondary::ENTRIES_PER_JOB;
 use super::shard::Shard;
 use super::{Replica, ReplicaError, short_grace};
 use crate::platform::env::bugs;
@@ -160,9 +161,15 @@ impl Shard {
         is_due: &dyn Fn(Horizon, u64) -> bool,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let gc_state = self.gc_states.of(partition).unwrap_or_default();
+        // A value can be written with a past expiry time. Removing it at once would make quick retries of any key fail.
+        let is_too_recent = |written: Stamp| {
+            self.health.disk_space().is_memory() && written.wall() + short_grace(self.drift) > self.env.clock.wall()
+        };
         let mut expired = Vec::new();
         let mut floor = Stamp::default();
         let mut bytes = 0;
+        let indexes = self.indexes.load();
+        let mut entries = 0;
         let mut yielded_at = None;
         for DueKey { row, stored, due, .. } in due {
             // Leave a key to the GC round that lists it, and an unreadable one to recovery.
@@ -171,9 +178,11 @@ impl Shard {
             }
             let Ok(Some(record)) = self.storage.get(Keyspace::Objects, &stored) else { continue };
             bytes += record.len();
+            entries += indexes.estimate_entries(&stored, &record);
             if let Ok(object) = decode_object(record.clone())
                 && is_due(object.horizon(), due.time)
                 && let Some(greatest) = object.context().greatest_stamp()
+                && !is_too_recent(greatest)
             {
                 floor = floor.max(greatest);
                 let entry = self.storage.get(Keyspace::Index, &stored).ok().flatten();
@@ -183,7 +192,7 @@ impl Shard {
                         .with_record(Some(record)),
                 );
             }
-            if bytes >= MAX_BYTES_PER_JOB {
+            if bytes >= MAX_BYTES_PER_JOB || entries >= ENTRIES_PER_JOB {
                 yielded_at = Some(row);
                 break;
             }

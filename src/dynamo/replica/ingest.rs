@@ -1,22 +1,25 @@
 //! Stores the pages of a transfer as table files where it can, which saves the log, the memtables and most compactions.
 //!
-//! Consecutive pages form a *run*. Ingestion overwrites, so a run covers only a range in which this node has no key, and
-//! all other pages are merged. See `docs/internals/upkeep.md` for the rules.
+//! Consecutive pages form a *run*. A run covers only a range in which this node has few keys of its own, and all other
+//! pages are merged. See `docs/internals/upkeep.md` for the rules.
 
+mod intent;
 mod run;
 
 use std::sync::Arc;
 
 use tracing::debug;
 
-pub(super) use self::run::undo_unfinished;
-use self::run::{Row, Run};
+pub(super) use self::intent::undo_unfinished;
+use self::run::{Checked, Run};
 use super::bulk::KEYS_PER_JOB;
 use super::{MergeRequest, Quarantined, Replica, ReplicaError};
 use crate::protocol::types::sync::Mutex;
 
 /// Metadata prefix of the ranges that are being ingested.
 pub(super) const INTENTS: &[u8] = b"ingest/";
+/// Metadata prefix of the records that this node had in those ranges.
+pub(super) const SAVED_RECORDS: &[u8] = b"ingest-saved/";
 
 /// Bytes that a transfer merges before its first run, so that a small partition adds no small files.
 const FIRST_DELAY: usize = 4 << 20;
@@ -50,6 +53,10 @@ impl<'a> PageLoader<'a> {
         Self { replica, run: None, stored: 0, delay: FIRST_DELAY }
     }
 
+    pub(crate) const fn is_staging(&self) -> bool {
+        self.run.is_some()
+    }
+
     /// Adds a page to a run if possible, and merges it otherwise. Reads must not yet rely on this node for its keys,
     /// because a restart can remove a run that was readable for a moment.
     pub(crate) async fn stage(&mut self, page: Vec<MergeRequest>) -> Result<Pages, ReplicaError> {
@@ -59,7 +66,8 @@ impl<'a> PageLoader<'a> {
         }
         let page = Arc::new(page);
         let Some(run) = self.run_for(&page).await? else { return self.merge(&page).await };
-        let rows = self.check(&run, &page).await?;
+        let Checked { rows, to_merge } = self.check(&run, &page).await?;
+        self.merge_objects(&to_merge).await?;
         self.run = Some(Arc::clone(&run));
         let limit = self.stored.saturating_mul(GROWTH).min(MAX_RUN);
         let write = self.replica.maintain(move |store| {
@@ -78,12 +86,14 @@ impl<'a> PageLoader<'a> {
         if self.finish_run().await? == Pages::Discarded {
             return Ok(Pages::Discarded);
         }
-        if self.replica.merge_many(page).await? != Quarantined(0) {
-            return Err(ReplicaError::Damaged);
-        }
+        self.merge_objects(page).await?;
         let bytes = page.iter().map(|request| request.place.stored.len() + request.record.len());
         self.stored = self.stored.saturating_add(bytes.sum());
         Ok(Pages::Stored)
+    }
+
+    async fn merge_objects(&self, requests: &[MergeRequest]) -> Result<(), ReplicaError> {
+        if self.replica.merge_many(requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
     }
 
     /// Returns the current run or a new one, if it can take the page.
@@ -93,15 +103,15 @@ impl<'a> PageLoader<'a> {
             let page = Arc::clone(page);
             self.replica.run(page[0].place.partition, move |shard| {
                 let run = run.unwrap_or_else(|| Arc::new(Mutex::new(Run::begin(shard, &page[0]))));
-                Some(run).filter(|run| run.lock().can_take(shard, &page))
+                Some(run).filter(|run| run.lock().try_extend(shard, &page))
             })
         };
         self.replica.retry_if_overloaded(job).await
     }
 
     /// Gives a page's objects the checks of a merge, in short jobs.
-    async fn check(&self, run: &Arc<Mutex<Run>>, page: &Arc<Vec<MergeRequest>>) -> Result<Vec<Row>, ReplicaError> {
-        let mut rows = Vec::with_capacity(page.len());
+    async fn check(&self, run: &Arc<Mutex<Run>>, page: &Arc<Vec<MergeRequest>>) -> Result<Checked, ReplicaError> {
+        let mut all = Checked::default();
         for start in (0..page.len()).step_by(KEYS_PER_JOB) {
             let job = || {
                 let run = Arc::clone(run);
@@ -109,9 +119,11 @@ impl<'a> PageLoader<'a> {
                 let end = page.len().min(start + KEYS_PER_JOB);
                 self.replica.run(page[0].place.partition, move |shard| run.lock().add(shard, &page[start..end]))
             };
-            rows.append(&mut self.replica.retry_if_overloaded(job).await??);
+            let checked = self.replica.retry_if_overloaded(job).await??;
+            all.rows.extend(checked.rows);
+            all.to_merge.extend(checked.to_merge);
         }
-        Ok(rows)
+        Ok(all)
     }
 
     async fn finish_run(&mut self) -> Result<Pages, ReplicaError> {
@@ -119,7 +131,7 @@ impl<'a> PageLoader<'a> {
         let partition = run.lock().partition();
         let bytes = run.lock().bytes();
         let unfinished = Arc::clone(&run);
-        if let Err(error) = self.replica.maintain(move |_| unfinished.lock().finish_files()).await {
+        if let Err(error) = self.replica.maintain(move |store| unfinished.lock().finish_files(store)).await {
             return Ok(self.discard_run(&error));
         }
         let job = || {
@@ -133,6 +145,8 @@ impl<'a> PageLoader<'a> {
         self.stored = self.stored.saturating_add(bytes);
         if bytes < FIRST_DELAY * GROWTH {
             self.back_off();
+        } else {
+            self.delay = FIRST_DELAY;
         }
         Ok(Pages::Stored)
     }

@@ -354,7 +354,7 @@ impl Shard {
                 check the disk for lost writes");
             self.handle_possible_loss(partition, &mut batch)?;
         }
-        if wrong > 0 {
+        if wrong > 0 && !self.census.doubts_leaves(partition) {
             warn!(%partition, wrong, "rewriting Merkle leaves");
         }
         Changes::new(self, batch).commit(Durability::Flush)?;

@@ -11,6 +11,7 @@ use super::activity::Activity;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
 use super::queue_memory::QueueMemory;
+use super::secondary::{IndexSet, job_len};
 use super::shard::{BATCH, Op, Shard};
 use super::shared_commit::Committer;
 use crate::platform::env::rare_paths;
@@ -88,7 +89,7 @@ pub(super) fn run_on_thread(
         while !ops.is_empty() {
             let _running = activity.begin();
             let _job = is_job(&ops[0]).then(|| activity.time_job());
-            let batch = next_batch(&mut ops);
+            let batch = next_batch(&mut ops, &shard.indexes.load());
             match (&committer, batch.first()) {
                 (Some(committer), Some(op)) if is_job(op) => committer.expect_nothing(),
                 (Some(committer), _) => committer.expect_batch(),
@@ -128,7 +129,7 @@ pub(super) async fn run_inline(
             if !read_time.is_zero() {
                 shard.env.clock.sleep(read_time).await;
             }
-            let batch = next_batch(&mut ops);
+            let batch = next_batch(&mut ops, &shard.indexes.load());
             let bytes = batch.iter().map(Op::bytes).sum();
             let prepared = shard.prepare(batch);
             if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
@@ -159,8 +160,19 @@ const fn is_job(op: &Op) -> bool {
 
 /// Splits off the next batch of operations. A job is always alone in its batch, so that it sees all earlier
 /// writes on disk and no pending write can restore data it deletes.
-fn next_batch(ops: &mut Vec<Op>) -> Vec<Op> {
+fn next_batch(ops: &mut Vec<Op>, indexes: &IndexSet) -> Vec<Op> {
     let end = if ops.first().is_some_and(is_job) { 1 } else { ops.iter().position(is_job).unwrap_or(ops.len()) };
-    let rest = ops.split_off(end);
+    let rest = ops.split_off(job_len(&ops[..end], |op| estimate_entries(op, indexes)));
     std::mem::replace(ops, rest)
+}
+
+fn estimate_entries(op: &Op, indexes: &IndexSet) -> usize {
+    match op {
+        Op::Merge { request, .. } => indexes.estimate_entries(&request.place.stored, &request.record),
+        Op::Vote { request, .. } => indexes.estimate_entries(&request.place.stored, &request.record),
+        Op::Mint { request, .. } | Op::AddToRegister { request, .. } => {
+            indexes.estimate_entries(&request.place.stored, request.write.payload.value.as_deref().unwrap_or_default())
+        }
+        Op::Read { .. } | Op::MergeMany { .. } | Op::Flush { .. } | Op::Hint(_) | Op::Run(_) | Op::Stop => 0,
+    }
 }

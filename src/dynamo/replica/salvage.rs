@@ -55,7 +55,7 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
     IndexSet::load(to)?.rebuild(to)?;
     batch.put(Keyspace::Meta, change_log::SALVAGED, Bytes::new());
     // The last scrub report describes the old files, and the records of an unfinished ingestion are now indexed.
-    clear_meta(to, &mut batch, &[b"scrub/", super::ingest::INTENTS])?;
+    clear_meta(to, &mut batch, &[b"scrub/", super::ingest::INTENTS, super::ingest::SAVED_RECORDS])?;
     set_rollback_flag(&mut batch);
     let partitions: Vec<PartitionId> = grid.partitions().collect();
     Health::open(to, Reserve::Bytes(0))?.mark_rolled_back(to, &partitions, batch)?;

@@ -138,6 +138,16 @@ pub(super) struct Chunk<T> {
     pub(super) next: Option<Bytes>,
 }
 
+impl<T> Chunk<Vec<T>> {
+    /// Leaves all but the first `len` items to the next step.
+    pub(super) fn truncate(&mut self, len: usize, key_of: impl Fn(&T) -> &Bytes) {
+        if len < self.items.len() {
+            self.items.truncate(len);
+            self.next = self.items.last().map(|last| key_of(last).clone());
+        }
+    }
+}
+
 /// The scans that are running on a shard. Each ends when its owner drops it.
 pub(super) struct Running<T>(Mutex<Vec<Weak<Mutex<T>>>>);
 

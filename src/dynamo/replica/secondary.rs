@@ -32,6 +32,23 @@ use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 
 const STATES: &[u8] = b"index/";
+/// The estimated number of entries at which a job or batch of a storage thread ends.
+pub(super) const ENTRIES_PER_JOB: usize = 8192;
+
+/// Returns how many of the first `items` fit in one job, given their entries. The last may exceed the limit.
+pub(super) fn job_len<T>(items: &[T], entries: impl Fn(&T) -> usize) -> usize {
+    let mut total = 0;
+    let is_last = |item: &T| {
+        total += entries(item);
+        total >= ENTRIES_PER_JOB
+    };
+    items.iter().position(is_last).map_or(items.len(), |last| last + 1)
+}
+
+/// Estimates a record's entries in one index without parsing it. Each further element of an array follows a comma.
+fn estimate_entries(record: &[u8]) -> usize {
+    1 + memchr::memchr_iter(b',', record).count()
+}
 
 /// A position among a bucket's records.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -76,6 +93,8 @@ pub(crate) struct LocalIndex {
     phase: Mutex<IndexPhase>,
     /// Held while the phase is committed, so that memory and disk change in the same order.
     committing: Mutex<()>,
+    /// The position of a running search for surplus entries. After a restart, scrub finds the rest.
+    surplus_cursor: Mutex<Option<Bytes>>,
     pub(crate) skipped_values: AtomicU64,
 }
 
@@ -85,6 +104,7 @@ impl LocalIndex {
             codec: EntryCodec::new(&spec, Delimiter::of(generation).map(Delimiter::byte)),
             phase: Mutex::new(phase),
             committing: Mutex::default(),
+            surplus_cursor: Mutex::default(),
             skipped_values: AtomicU64::new(0),
             id,
             bucket,
@@ -100,6 +120,11 @@ impl LocalIndex {
 
     pub(crate) fn phase(&self) -> IndexPhase {
         self.phase.lock().clone()
+    }
+
+    /// Returns whether the index worker has a step to run.
+    pub(crate) fn has_work(&self) -> bool {
+        self.phase() != IndexPhase::Built || self.surplus_cursor.lock().is_some()
     }
 
     /// Stores the next phase if the current one is still expected. That needs no flush, because the log has the entries
@@ -197,6 +222,17 @@ impl IndexSet {
 
     pub(super) fn covers(&self, stored: &[u8]) -> bool {
         !self.0.is_empty() && self.covering(stored).next().is_some()
+    }
+
+    /// Estimates the entries of a record or value. An array counts once, even if several indexes cover it.
+    pub(super) fn estimate_entries(&self, stored: &[u8], record: &[u8]) -> usize {
+        if self.covers(stored) { self.covering(stored).count() + estimate_entries(record) } else { 0 }
+    }
+
+    /// Starts a search for surplus entries in the indexes of a key's bucket, whose records were deleted unread.
+    pub(super) fn expect_surplus(&self, stored: &[u8]) {
+        let of_bucket = bucket_name_of(stored).and_then(|bucket| self.0.get(bucket));
+        of_bucket.into_iter().flatten().for_each(|index| *index.surplus_cursor.lock() = Some(Bytes::new()));
     }
 
     /// Adds to `batch` the changes to entries that go with replacing the record `old`. Without that, it writes all entries.

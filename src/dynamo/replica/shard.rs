@@ -653,6 +653,10 @@ impl Shard {
             self.recent.lock().record_write(now, &stored);
             changes.replace(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
             indexes.update(self, &stored, entry.indexed.as_ref(), &entry.object, &mut changes.batch);
+            if let Some(old) = &entry.indexed {
+                let new_bytes = record.as_ref().map_or(0, |(record, _)| record.len());
+                changes.batch.report_replaced_record(&stored, old.len(), new_bytes);
+            }
             if entry.unknown {
                 changes.doubt_leaves(partition, &stored);
             }

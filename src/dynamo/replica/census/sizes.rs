@@ -103,6 +103,11 @@ impl BucketSizes {
         *sum == 0 && self.sums.remove(prefix).is_some()
     }
 
+    pub(super) fn count_keys(&self, generations: &Span) -> u64 {
+        let sums = self.sums.range(generations.after.clone()..generations.end.clone());
+        sums.map(|(_, sum)| Size::of_sum(*sum).keys).sum()
+    }
+
     pub(super) fn remove(&mut self, generations: &Span) {
         self.sums.retain(|prefix, _| !generations.contains(prefix));
     }

@@ -1,6 +1,7 @@
 //! Finds the tombstones and version-vector entries for a GC round in the due index (see `census`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,6 +20,8 @@ const MAX_RECORDS_PER_JOB: usize = 64;
 const MAX_PRUNED_ENTRIES: usize = 64;
 /// Record bytes after which a job yields the storage thread.
 const MAX_BYTES_PER_JOB: usize = 4 << 20;
+/// Time by which GC under memory pressure follows the replicas' own expiry, which needs no round.
+const EXPIRY_HEAD_START: Duration = Duration::from_secs(3);
 
 /// One page of a scan for tombstone GC candidates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -65,7 +68,12 @@ impl Replica {
         let is_due = move |key: &DueKey| {
             let is_wanted = match key.due.task {
                 Task::Expire => false,
-                Task::Collect => !is_expiry_row(&key.row) || holds.applies_to(&key.bucket),
+                // Each replica removes most expired keys by itself, but not one whose TTL was shortened.
+                Task::Collect => {
+                    !is_expiry_row(&key.row)
+                        || holds.applies_to(&key.bucket)
+                        || Wall(key.due.time) + EXPIRY_HEAD_START <= before
+                }
                 Task::Prune(unused) => few.is_some_and(|few| unused == u8::MAX || usize::from(unused) > few),
             };
             is_wanted && key.due.time <= before.0 && includes(&key.bucket)

@@ -15,7 +15,7 @@ use super::super::derived::Changes;
 use super::super::scan::{Limit, Span};
 use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
-use super::{IndexPhase, LocalIndex, LocalIndexes, RecordCursor};
+use super::{ENTRIES_PER_JOB, IndexPhase, LocalIndex, LocalIndexes, RecordCursor, estimate_entries, job_len};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
@@ -57,10 +57,14 @@ impl LocalIndex {
     ) -> Step<RecordCursor> {
         let mut suspects = Vec::new();
         let mut left = STEP;
+        let mut total_entries = 0;
         for partition in (cursor.partition..grid.q()).take(PARTITIONS_PER_STEP).map(PartitionId) {
             let prefix = [&bucket_prefix(partition, &self.bucket)[..], &self.generation.to_be_bytes()].concat();
             let span = Span::of_prefix(partition, prefix.into()).after(&cursor.after.into());
-            let chunk = span.read_records(storage, left)?;
+            let mut chunk = span.read_records(storage, left)?;
+            let entries = |(_, record): &(_, Result<Bytes, _>)| record.as_deref().map_or(0, estimate_entries);
+            chunk.truncate(job_len(&chunk.items, entries), |(stored, _)| stored);
+            total_entries += chunk.items.iter().map(entries).sum::<usize>();
             for (stored, record) in chunk.items {
                 left.keys = left.keys.saturating_sub(1);
                 left.bytes = left.bytes.saturating_sub(stored.len() + record.as_ref().map_or(0, Bytes::len));
@@ -72,6 +76,9 @@ impl LocalIndex {
                 return Ok((suspects, Some(RecordCursor { partition: partition.0, after: after.into() })));
             }
             cursor = RecordCursor { partition: partition.0 + 1, after: Vec::new() };
+            if total_entries >= ENTRIES_PER_JOB {
+                break;
+            }
         }
         Ok((suspects, Some(cursor).filter(|cursor| cursor.partition < grid.q())))
     }
@@ -135,11 +142,11 @@ impl LocalIndex {
 }
 
 impl LocalIndexes<'_> {
-    /// Runs the next step of an index's build or removal.
+    /// Runs the next step of an index's build, search for surplus entries, or removal.
     pub(crate) async fn step(self, index: &Arc<LocalIndex>) -> Result<(), ReplicaError> {
         match index.phase() {
             IndexPhase::Building(cursor) => self.build(index, cursor).await,
-            IndexPhase::Built => Ok(()),
+            IndexPhase::Built => self.remove_surplus(index).await,
             IndexPhase::Dropped => self.remove(index).await,
         }
     }
@@ -155,6 +162,16 @@ impl LocalIndexes<'_> {
         let (_, next) = self.find_and_correct(index, find_all, cursor.clone()).await?;
         let next = next.map_or(IndexPhase::Built, IndexPhase::Building);
         self.advance(index, |phase| *phase == IndexPhase::Building(cursor), next).await
+    }
+
+    async fn remove_surplus(self, index: &Arc<LocalIndex>) -> Result<(), ReplicaError> {
+        let Some(cursor) = index.surplus_cursor.lock().take() else { return Ok(()) };
+        let result = self.find_and_correct(index, LocalIndex::find_surplus, cursor.clone()).await;
+        let next = result.as_ref().map_or(Some(cursor), |(_, next)| next.clone());
+        // A search that has been requested meanwhile starts again.
+        let mut current = index.surplus_cursor.lock();
+        *current = current.take().or(next);
+        result.map(drop)
     }
 
     /// Adds the missing entries of a built index and deletes the surplus ones. Calls `rest` with the time of each step,
