@@ -72,6 +72,7 @@ pub(super) struct Batch<'a> {
     operations: Vec<Queued>,
     /// Whether the operations are claimed, after which the batch is fixed.
     is_claimed: bool,
+    has_prepared: bool,
     attempts: Attempts,
     /// The timestamp that this node's ballot must not be below.
     min_ballot: Stamp,
@@ -86,6 +87,7 @@ impl<'a> Batch<'a> {
             proposer,
             id,
             is_claimed: false,
+            has_prepared: false,
             attempts: Attempts::new(proposer.inner.me.bits() as u64),
             min_ballot: operations.iter().map(|queued| queued.min_ballot).max().unwrap_or_default(),
             level: operations.first().map_or(Level::Quorum, |queued| queued.plan.level),
@@ -126,7 +128,11 @@ impl<'a> Batch<'a> {
             error
         };
         // A caller that has timed out no longer listens.
-        self.operations.into_iter().for_each(|queued| drop(queued.reply.send(Progress::Done(Err(error.clone())))));
+        self.operations.drain(..).for_each(|queued| drop(queued.reply.send(Progress::Done(Err(error.clone())))));
+        if error.code == ErrorCode::DiskFull && self.has_prepared {
+            // GC keeps a key with a promise, so full replicas could never free it. This round proposes the unchanged state.
+            let _may_fail = self.round().await;
+        }
     }
 
     fn reply(self, Chosen { results, counted, explain }: Chosen, was_contended: bool) {
@@ -150,7 +156,10 @@ impl<'a> Batch<'a> {
         let _counting = in_flight.begin_quorum(located.place.partition);
         let adopted = match self.resume_ballot(&located).await? {
             Some(adopted) => adopted,
-            None => self.prepare(&located, &requirement).await?,
+            None => {
+                Box::pin(self.check_room_for_new_key(&located, &requirement)).await?;
+                self.prepare(&located, &requirement).await?
+            }
         };
         let time = proposer.inner.peers.clock().settled(time_left(self.deadline, proposer.inner.env.clock.now())).await;
         self.operations.iter().try_for_each(|queued| proposer.check_not_stale(&queued.plan))?;
@@ -160,7 +169,8 @@ impl<'a> Batch<'a> {
         if gc_epoch.layout() != located.version() {
             return Err(RoundError::Retry(proposer.coordinator().client_error(&ReplicaError::Syncing)));
         }
-        let (proposal, results) = self.execute(&located, &adopted, attempt, gc_epoch, time).await?;
+        let (proposal, results) =
+            self.execute(&located, &adopted.object, adopted.ballot, attempt, gc_epoch, time).await?;
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         proposer.inner.metrics.atomic.proposals.inc();
@@ -187,9 +197,36 @@ impl<'a> Batch<'a> {
         Ok(is_held.then_some(adopted))
     }
 
+    /// Refuses a batch that would create a key on full replicas, before its promise takes more of their space.
+    async fn check_room_for_new_key(
+        &mut self,
+        located: &ObjectRoute,
+        requirement: &Requirement,
+    ) -> Result<(), RoundError> {
+        let proposer = self.proposer;
+        let inner = &proposer.inner;
+        let Err(short) = requirement.feasible(|store| proposer.coordinator().accepts_write(store, true)) else {
+            return Ok(());
+        };
+        if self.attempts.may_have_applied() || !matches!(inner.replica.read_cached(&located.place), Some(Ok(None))) {
+            return Ok(());
+        }
+        let time = inner.peers.clock().settled(time_left(self.deadline, inner.env.clock.now())).await;
+        let attempt = inner.env.entropy.u64();
+        let gc_epoch = inner.replica.epoch(located.place.partition);
+        let absent = Object::new();
+        let (proposal, _) = self.execute(located, &absent, self.min_ballot, attempt, gc_epoch, time).await?;
+        self.attempts.withdraw(attempt);
+        if proposal.value.is_some() && !absent.admits_on_full_disk(&proposal) {
+            return Err(proposer.coordinator().disk_full_error(located, &short).into());
+        }
+        Ok(())
+    }
+
     /// Gets a promise voted for, and adopts the highest proposal among the voters.
     async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, RoundError> {
         self.proposer.inner.metrics.atomic.prepares.inc();
+        self.has_prepared = true;
         let phase = Phase::Prepare(self.min_ballot);
         let (mut votes, mut object) =
             self.add_sibling(located, requirement, Payload::promise(), VersionVector::new(), phase).await?;
@@ -206,7 +243,8 @@ impl<'a> Batch<'a> {
     async fn execute(
         &mut self,
         located: &ObjectRoute,
-        adopted: &Adopted,
+        adopted: &Object,
+        ballot: Stamp,
         attempt: u64,
         gc_epoch: Epoch,
         time: ClusterTime,
@@ -231,7 +269,7 @@ impl<'a> Batch<'a> {
             version_floor: match is_restored(located.snapshot.newest().cluster()) {
                 true => {
                     let generation = located.snapshot.newest().settings(&self.id.bucket).generation_count();
-                    Version::floor_after_restore(adopted.ballot, generation, inner.replica.max_clock_drift())
+                    Version::floor_after_restore(ballot, generation, inner.replica.max_clock_drift())
                 }
                 false => 0,
             },
@@ -245,8 +283,7 @@ impl<'a> Batch<'a> {
         let (mut loader, now) = (PageLoader::new(self.proposer), inner.env.clock.now());
         let load_until = now + PAGE_LOAD_TIME.min(time_left(self.deadline, now) / 2);
         let executed = loop {
-            let state =
-                Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
+            let state = Register::of(adopted).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
             let is_heavy = operations.clone().any(|(operation, _)| operation.is_heavy(state.entry.as_ref()));
             let uses_expiry = || state.clone().uses_expiry(operations.clone(), moment, &loader.pages);
             if !moment.is_time_known && compute(is_heavy, uses_expiry).await {
@@ -262,7 +299,7 @@ impl<'a> Batch<'a> {
             self.attempts.withdraw(attempt);
         };
         match executed {
-            Some((state, results)) => Ok((state.into_proposal(adopted.ballot), results)),
+            Some((state, results)) => Ok((state.into_proposal(ballot), results)),
             None => {
                 let detail = "the key's history no longer shows whether other proposers adopted the write";
                 Err(Error::refused(ErrorCode::WriteTimeout, detail).into())

@@ -99,3 +99,57 @@ fn retry_of_a_write_whose_key_was_freed_early_is_refused() {
         Ok(())
     });
 }
+
+#[test]
+fn value_whose_ttl_was_shortened_is_freed_at_its_new_expiry() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        add_pressure(&instances[0]).await?;
+        let live = stored_keys(&instances[0]);
+        for ttl in [3600 * SECOND, SECOND] {
+            instances[0].store.ttl(ttl).put("session", "value").await.map_err(|error| error.to_string())?;
+        }
+        fleet.until("the key is freed", || instances.iter().all(|instance| stored_keys(instance) == live)).await
+    });
+}
+
+#[test]
+fn writes_that_full_members_refuse_leave_nothing_in_a_linearizable_bucket() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let live = stored_keys(&instances[0]);
+        let bucket = instances[0].node.open_bucket("sessions").unwrap().ttl(20 * SECOND);
+        bucket.ensure(json!({"mode": "linearizable"})).await.map_err(|error| error.to_string())?;
+        let mut accepted = 0;
+        while bucket.put(&accepted.to_string(), vec![7; 256 << 10]).await.is_ok() {
+            accepted += 1;
+        }
+        fleet.time.sleep(2 * SECOND).await;
+        let full = stored_keys(&instances[0]);
+        // The first of these keys exist, and the other members do not hold their ballots.
+        for key in accepted - 10..accepted + 100 {
+            let other = instances[key % 3].node.open_bucket("sessions").unwrap();
+            ensure!(other.put(&key.to_string(), "other").await.is_err(), "a full member has accepted a value");
+        }
+        ensure!(stored_keys(&instances[0]) == full, "refused writes have created keys");
+        fleet.until("all keys are freed", || instances.iter().all(|instance| stored_keys(instance) == live)).await
+    });
+}
+
+#[test]
+fn write_with_a_past_expiry_does_not_end_quick_retries() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        add_pressure(&instances[0]).await?;
+        fleet.time.sleep(10 * SECOND).await;
+        let began = fleet.time.now();
+        let past = quorate::types::Wall(instances[0].node.env().clock.wall().0 - 8000);
+        let expired = WriteRequest::put(id("store", "expired"), "value".to_owned()).with_expiry(past);
+        instances[0].node.submit(expired).await.map_err(|error| error.to_string())?;
+        fleet.time.sleep(2 * SECOND).await;
+        let options = WriteOptions { idempotency_key: Some("request".into()), ..WriteOptions::default() };
+        let put = WriteRequest::put(id("store", "key"), "value".to_owned()).with_options(options);
+        let age = std::time::Duration::from_micros(fleet.time.now() - began);
+        instances[1].node.submit(put.with_retry_age(age)).await.map(drop).map_err(|error| error.to_string())
+    });
+}
