@@ -102,3 +102,24 @@ async fn join_and_cleanup_look_up_no_single_keys() {
         running.finish().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn few_large_values_among_small_ones_return_their_space() {
+    let _cpu = cpu::shared().await;
+    let running = Machine::new("n1", Vec::new()).start_with_files().await;
+    running.wait_for_workers().await;
+    running.fill("large", 0..KEYS, value(10)).await;
+    let large_keys = || (0..KEYS).step_by(1000);
+    for key in large_keys() {
+        merge(&running.node, "large", key, 1, random_value(1_000_000)).await;
+    }
+    running.store.rocks.compact().unwrap();
+    let tables = || running.store.rocks.figures().unwrap().tables;
+    assert!(tables() > 10_000_000);
+    for key in large_keys() {
+        merge(&running.node, "large", key, 2, tombstone()).await;
+    }
+    running.remove_due_keys(KEYS - 10).await;
+    until("the space is free", async || tables() < 2_000_000).await;
+    running.finish().await;
+}

@@ -10,23 +10,18 @@ use quorate::storage::Maintenance as _;
 
 use super::*;
 
-fn document(field: u64, padding: usize) -> Payload {
-    let json = serde_json::json!({ "field": field, "padding": "p".repeat(padding) });
-    Payload { value: Some(json.to_string().into()), ..Payload::default() }
-}
-
 impl Running {
-    async fn with_documents(keys: u64, padding: usize) -> Self {
+    pub(super) async fn with_documents(keys: u64, padding: usize) -> Self {
         let running = Self::with_keys(0).await;
         running.fill("large", 0..keys, document(1, padding)).await;
         running
     }
 
-    async fn create_index(&self) {
+    pub(super) async fn create_index(&self) {
         self.node.create_index(bucket("large"), "i".into(), IndexSpec::new(["/field"]), TIMEOUT).await.unwrap();
     }
 
-    fn entries(&self) -> Vec<Bytes> {
+    pub(super) fn entries(&self) -> Vec<Bytes> {
         self.store
             .rocks
             .scan(Keyspace::Meta, Bound::Included(b"~index/"), Bound::Unbounded)
@@ -34,7 +29,7 @@ impl Running {
             .collect()
     }
 
-    async fn count(&self, field: u64) -> Result<usize, Error> {
+    pub(super) async fn count(&self, field: u64) -> Result<usize, Error> {
         let range = ListRange::default().with_index(IndexQuery::new("i").equal_to(field));
         let mut options = ListOptions::default();
         let mut rows = 0;
@@ -49,7 +44,7 @@ impl Running {
     }
 
     /// Checks the first query that succeeds.
-    async fn expect_rows(&self, field: u64, expected: usize) {
+    pub(super) async fn expect_rows(&self, field: u64, expected: usize) {
         until("a query succeeds", async || self.count(field).await.map(|rows| assert_eq!(rows, expected)).is_ok())
             .await;
     }
@@ -140,7 +135,7 @@ async fn joiner_indexes_pages_that_it_could_have_ingested() {
     let source = Running::with_documents(1_000, 10_000).await;
     source.create_index().await;
     source.expect_rows(1, 1_000).await;
-    let joiner = Machine::joining(&source).start_with(|store| store.enable_ingestion(|_, _| true)).await;
+    let joiner = Machine::joining(&source).start_with_files().await;
     until("the joiner has all keys", async || joiner.keys() == 1_000).await;
     until("the joiner has all entries", async || joiner.entries() == source.entries()).await;
     source.stop().await;
@@ -150,7 +145,7 @@ async fn joiner_indexes_pages_that_it_could_have_ingested() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn query_has_a_long_run_of_deleted_entries_compacted() {
     let _cpu = cpu::shared().await;
-    let running = Machine::new("n1", Vec::new()).start_with(|store| store.enable_ingestion(|_, _| true)).await;
+    let running = Machine::new("n1", Vec::new()).start_with_files().await;
     running.wait_for_workers().await;
     running.steer("compaction", WorkerCommand::Pause);
     running.create_index().await;
@@ -178,4 +173,39 @@ async fn query_has_a_long_run_of_deleted_entries_compacted() {
     };
     until("queries skip no long run", is_gone).await;
     running.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_arrays_are_indexed_and_removed_in_short_commits() {
+    const ARRAYS: u64 = 30;
+    let _cpu = cpu::shared().await;
+    let json = serde_json::json!({ "field": Vec::from_iter(0..1000) });
+    let array = Payload { value: Some(json.to_string().into()), ..Payload::default() };
+    let check = async |running: &Running, work: &str, arrays: u64| {
+        let entries =
+            || running.store.rocks.scan(Keyspace::Meta, Bound::Included(b"~index/"), Bound::Unbounded).count();
+        until(work, async || running.keys() == arrays && entries() as u64 == arrays * 1000).await;
+        let counts = running.store.take_counts();
+        assert!(counts.largest_commit < 10_000, "{work}: {counts:?}");
+    };
+    let source = Running::with_keys(0).await;
+    source.fill("large", 0..ARRAYS, array.clone()).await;
+    source.create_index().await;
+    check(&source, "the build ends", ARRAYS).await;
+
+    source.steer("expiry", WorkerCommand::Pause);
+    let expired = Payload { expires_at: Some(LONG_AGO), ..array };
+    let write = |key| merge(&source.node, "large", key, 0, expired.clone());
+    futures_util::future::join_all((ARRAYS..2 * ARRAYS).map(write)).await;
+    check(&source, "the writes end", 2 * ARRAYS).await;
+    source.steer("expiry", WorkerCommand::Resume);
+    source.remove_due_keys(ARRAYS).await;
+    check(&source, "the expiry ends", ARRAYS).await;
+
+    let joiner = Machine::joining(&source).start().await;
+    check(&joiner, "the join ends", ARRAYS).await;
+    source.stop().await;
+    joiner.node.replica().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
+    check(&joiner, "the deletion ends", 0).await;
+    joiner.finish().await;
 }

@@ -1,12 +1,19 @@
 //! Background work on RocksDB, in a partition that takes it many steps.
 
 mod cost;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod disk;
 mod indexes;
 mod ingestion;
 mod kills;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod power_cuts;
 mod races;
+mod regained;
 mod restarts;
 mod store;
+#[cfg(target_os = "linux")]
+mod table_reads;
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -41,6 +48,18 @@ fn value(bytes: usize) -> Payload {
     Payload { value: Some(vec![b'v'; bytes].into()), ..Payload::default() }
 }
 
+/// Returns a value that cannot be compressed.
+fn random_value(bytes: usize) -> Payload {
+    let entropy = quorate::env::Entropy::seeded(bytes as u64);
+    let value: Vec<u8> = std::iter::repeat_with(|| entropy.u64().to_le_bytes()).flatten().take(bytes).collect();
+    Payload { value: Some(value.into()), ..Payload::default() }
+}
+
+fn document(field: u64, padding: usize) -> Payload {
+    let json = serde_json::json!({ "field": field, "padding": "p".repeat(padding) });
+    Payload { value: Some(json.to_string().into()), ..Payload::default() }
+}
+
 fn expiring(at: Wall) -> Payload {
     Payload { expires_at: Some(at), ..value(10) }
 }
@@ -49,16 +68,24 @@ fn tombstone() -> Payload {
     Payload::default()
 }
 
+fn id(name: &str, key: u64) -> ObjectId {
+    ObjectId::new(bucket(name), Key::new(format!("k{key:06}")).unwrap())
+}
+
 /// Stores an old write on this node alone. A higher `version` replaces a lower one.
 async fn merge(node: &Node, name: &str, key: u64, version: u64, payload: Payload) {
+    node.replica().merge(merge_request(node, name, key, version, payload)).await.unwrap();
+}
+
+fn merge_request(node: &Node, name: &str, key: u64, version: u64, payload: Payload) -> MergeRequest {
     let layout = node.layouts().newest().unwrap();
-    let id = ObjectId::new(bucket(name), Key::new(format!("k{key:06}")).unwrap());
+    let id = id(name, key);
     let settings = layout.settings(&id.bucket);
     let rules = MergeRules::default();
     let write = Write { payload, supersedes: Supersedes::Seen, request: None };
     let stamp = Stamp(Stamp::at(LONG_AGO).0 + version);
     let object = causality::write(&Object::new(), write, ActorId(7), stamp, Stamp::default(), &rules).object;
-    let request = MergeRequest {
+    MergeRequest {
         place: Place::of(layout.grid(), &id, settings.generation),
         record: encode_object(&object),
         rules,
@@ -66,11 +93,10 @@ async fn merge(node: &Node, name: &str, key: u64, version: u64, payload: Payload
         flush: false,
         cause: MergeCause::Repair,
         epoch: node.replica().epoch(PARTITION),
-    };
-    node.replica().merge(request).await.unwrap();
+    }
 }
 
-/// A stopped node of a cluster with one partition.
+/// A stopped node of a cluster, by default with one partition.
 struct Machine {
     config: Config,
     directory: TempDir,
@@ -91,7 +117,13 @@ impl Machine {
     }
 
     fn joining(member: &Running) -> Self {
-        Self::new("n2", vec![member.machine.config.node.peer_address.clone()])
+        let mut machine = Self::new("n2", vec![member.machine.config.node.peer_address.clone()]);
+        machine.config.cluster = member.machine.config.cluster.clone();
+        machine
+    }
+
+    fn store_path(&self) -> std::path::PathBuf {
+        self.directory.path().join(quorate::storage::rocks::DIRECTORY)
     }
 
     async fn start_with(self, prepare: impl FnOnce(&Store)) -> Running {
@@ -99,6 +131,11 @@ impl Machine {
         prepare(&store);
         let node = Node::builder().config(self.config.clone()).storage(store.clone()).start().await.unwrap();
         Running { node, store, machine: self }
+    }
+
+    /// Starts a node whose store can also compact and ingest table files.
+    async fn start_with_files(self) -> Running {
+        self.start_with(|store| store.enable_ingestion(|_, _| true)).await
     }
 
     async fn start(self) -> Running {
@@ -231,7 +268,7 @@ impl Running {
 
     /// Checks the derived rows against the records, and stops the node.
     async fn finish(self) {
-        embedded::audit(&self.node, 1);
+        embedded::audit(&self.node, self.machine.config.cluster.partitions);
         self.stop().await;
     }
 }

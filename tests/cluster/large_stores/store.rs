@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::Bytes;
 use quorate::storage::rocks::{RocksOptions, RocksStorage};
 use quorate::storage::{
-    Batch, Change, Committed, CompactionStep, Durability, Entry, Keyspace, Maintenance, Storage, StorageError,
-    TableFile, Usage,
+    Batch, Change, Committed, CompactionPlan, CompactionStep, Durability, Entry, Keyspace, Maintenance, Storage,
+    StorageError, TableFile, Urgency, Usage,
 };
 
 /// Work on records and index entries.
@@ -47,7 +47,7 @@ pub(super) struct Store {
     before_ingestion: OnceLock<IngestionHook>,
 }
 
-fn is_on_thread(prefix: &str) -> bool {
+pub(super) fn is_on_thread(prefix: &str) -> bool {
     std::thread::current().name().is_some_and(|name| name.starts_with(prefix))
 }
 
@@ -184,7 +184,15 @@ impl Maintenance for Store {
         self.rocks.compact_step(step)
     }
 
-    fn plan_for_scans(&self) -> Option<quorate::storage::CompactionPlan> {
+    fn poll_garbage(&self) -> Result<u64, StorageError> {
+        self.rocks.poll_garbage()
+    }
+
+    fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
+        self.rocks.plan_compaction(urgency)
+    }
+
+    fn plan_for_scans(&self) -> Option<CompactionPlan> {
         self.rocks.plan_for_scans()
     }
 

@@ -8,7 +8,7 @@ use quorate::quorum::Level;
 
 use super::{admin, cluster, count, delete, files, has_warning, id, put, until, value};
 use crate::support::cpu;
-use crate::support::data::write;
+use crate::support::data::{read, write};
 use crate::support::process::stderr;
 use crate::support::server::{Server, start_all};
 use crate::support::tmpfs::Tmpfs;
@@ -77,11 +77,9 @@ async fn restart_between_purge_and_compaction_still_frees_the_space() {
 }
 
 #[tokio::test]
-async fn tombstone_gc_frees_the_space_of_deleted_values() {
+async fn deleted_values_return_their_space_before_tombstone_gc() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let server = &mut cluster(1, root.path())[0];
-    server.set("node.collect.linger", "1s");
-    server.set("cluster.idempotency.window", "1s");
     fill(server).await;
     delete(server, 8..KEYS).await;
     until("the space is free", async || disk_usage(server) < TOTAL / 4).await;
@@ -131,16 +129,21 @@ async fn losing_partitions_frees_their_space() {
 }
 
 #[tokio::test]
-async fn compact_command_frees_deleted_values_before_tombstone_gc() {
+async fn compact_command_frees_overwritten_values() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let server = &mut cluster(1, root.path())[0];
     fill(server).await;
-    delete(server, 8..KEYS).await;
+    let client = server.client();
+    for key in 0..KEYS {
+        let read = client.get(id(key), read(Level::One)).await.unwrap();
+        let replace = quorate::WriteOptions { context: Some(read.context), ..write(Level::One) };
+        client.put(id(key), value(key, SIZE / 2).into(), replace).await.unwrap();
+    }
     let output = admin(server, &["compact", "-o", "json"]);
     assert!(output.status.success(), "{}", stderr(&output));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let bytes = |field: &str| report[0][field].as_u64().unwrap();
-    assert!(bytes("bytes_before") > TOTAL && bytes("bytes_after") < TOTAL / 4, "{report}");
-    until("the files are deleted", async || disk_usage(server) < TOTAL / 4).await;
-    assert_eq!(count(server, 0..KEYS, SIZE).await, 8);
+    assert!(bytes("bytes_before") > TOTAL && bytes("bytes_after") < TOTAL * 3 / 4, "{report}");
+    until("the files are deleted", async || disk_usage(server) < TOTAL * 3 / 4).await;
+    assert_eq!(count(server, 0..KEYS, SIZE / 2).await, 128);
 }
