@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::clients::{Clients, Writes};
 use super::records::{self, BUCKET, Random};
 use super::results::Results;
 use super::subject::Subject;
@@ -98,29 +99,32 @@ pub(super) async fn list(subject: &mut Subject, results: &mut Results) -> Result
 
 pub(super) async fn expiry(subject: &Subject, results: &mut Results) -> Result<()> {
     let put = async |path: &str| subject.api.request("PUT", &format!("{path}-new?ttl=1m"), "{}").await.map(drop);
-    let samples = remove_due_keys(subject, "expiry", "expired_objects_total", put).await?;
+    let (samples, writes) = remove_due_keys(subject, "expiry", "expired_objects_total", put).await?;
     results.add(&format!("Expire {DUE_KEYS} keys: CPU, ms"), samples);
+    writes.report("Expiry", results);
     Ok(())
 }
 
 pub(super) async fn gc(subject: &Subject, results: &mut Results) -> Result<()> {
     let delete = async |path: &str| subject.api.request("DELETE", path, "").await.map(drop);
-    let samples = remove_due_keys(subject, "collection", "collected_tombstones_total", delete).await?;
+    let (samples, writes) = remove_due_keys(subject, "collection", "collected_tombstones_total", delete).await?;
     results.add(&format!("Collect {DUE_KEYS} tombstones: CPU, ms"), samples);
+    writes.report("GC", results);
     Ok(())
 }
 
 /// Calls `write` for records throughout the bucket, and measures a run of `worker`. In between, the node's clock steps
-/// past the end of the expiry hour and of the GC grace period.
+/// past the end of the expiry hour and of the GC grace period. Only the last round has client writes, whose CPU time
+/// would hide the worker's.
 async fn remove_due_keys(
     subject: &Subject,
     worker: &str,
     counter: &str,
     write: impl AsyncFn(&str) -> Result<()>,
-) -> Result<Vec<f64>> {
+) -> Result<(Vec<f64>, Writes)> {
     let api = subject.api;
     let skew = async |ms: i64| api.request("POST", "/admin/faults", &format!(r#"{{"kind":"skew","ms":{ms}}}"#)).await;
-    repeat(async |round| {
+    let make_keys_due = async |round| {
         api.control(worker, "pause").await?;
         skew(-MAX_SKEW_MS).await?;
         for step in 0..DUE_KEYS {
@@ -129,11 +133,19 @@ async fn remove_due_keys(
         }
         skew(MAX_SKEW_MS).await?;
         sleep(CLOCK_CONFIRMATION).await;
+        Result::<()>::Ok(())
+    };
+    let samples = repeat(async |round| {
+        make_keys_due(round).await?;
         let timer = subject.timer()?;
         api.run(worker, subject.limit()).await?;
         let millis = timer.seconds() * 1e3;
         api.check_count(counter, round * DUE_KEYS).await?;
         Ok(millis)
     })
-    .await
+    .await?;
+    make_keys_due(ROUNDS + 1).await?;
+    let writes = Clients::new(subject, 0).beside(api.run(worker, subject.limit())).await?;
+    api.check_count(counter, ROUNDS * DUE_KEYS + 1).await?;
+    Ok((samples, writes))
 }

@@ -2,6 +2,7 @@
 //! make a small store behave like a large one.
 
 pub(crate) mod api;
+mod clients;
 mod costs;
 mod cpu;
 mod pauses;
@@ -19,6 +20,7 @@ use clap::ValueEnum;
 use crate::Result;
 use crate::options::{Options, selected};
 use crate::report::{Report, number, version};
+use clients::{Clients, WRITES_PER_SECOND};
 use results::Results;
 use seed::PARTITIONS;
 use subject::{MEMORY_MIB, Subject};
@@ -38,6 +40,7 @@ pub(crate) enum Part {
     Expiry,
     Gc,
     Scrub,
+    Compaction,
     Join,
     /// Runs only if named, because it needs two joins first
     Replacement,
@@ -67,7 +70,7 @@ pub(crate) async fn run(options: &Options, baseline: Option<&Path>, named: &[Par
     let record_bytes: usize = (0..MIN_KEYS).map(|at| records::key(at, keys).len() + records::value(at).len()).sum();
     let setup = format!(
         "One node with {PARTITIONS} partitions and {MEMORY_MIB} MiB of memory stores JSON records of {:.0} B with their \
-         random keys.",
+         random keys. Clients write {WRITES_PER_SECOND} of them a second beside each job.",
         record_bytes as f64 / MIN_KEYS as f64
     );
     let smaller = Run { options, baseline: None, keys: keys / 10 }.measure(&parts, report).await;
@@ -112,10 +115,8 @@ impl Run<'_> {
         eprintln!("[{}] Seeding took {:.1?}", results.title, started.elapsed());
         results.add("First start after an upgrade: CPU, ms", [subject.restart().await? * 1e3]);
         // The node rewrites the seeded files with its own settings.
-        let timer = subject.timer()?;
         subject.api.run("compaction", subject.limit()).await?;
         subject.settle().await?;
-        results.add("Compaction: CPU per key, µs", [subject.micros_per_key(timer.seconds())]);
         Ok(subject)
     }
 
@@ -131,12 +132,16 @@ impl Run<'_> {
             Part::Idle => {
                 let round_time = Duration::from_millis(if self.options.quick { 300 } else { 2000 });
                 costs::idle(subject, round_time, results).await?;
-                pauses::idle(subject, 2 * round_time, results).await
+                Clients::new(subject, 0).alone().await.map(|writes| writes.report("Idle", results))
             }
             Part::Expiry => subject.run_and_undo(async |subject| costs::expiry(subject, results).await).await,
             Part::Gc => subject.run_and_undo(async |subject| costs::gc(subject, results).await).await,
             Part::Scrub => pauses::scrub(subject, results).await,
-            Part::Join => subject.run_and_undo(async |subject| transfers::join(subject, results).await).await,
+            Part::Compaction => pauses::compaction(subject, results).await,
+            Part::Join => {
+                subject.run_and_undo(async |subject| transfers::quiet_join(subject, results).await).await?;
+                subject.run_and_undo(async |subject| transfers::join(subject, results).await).await
+            }
             Part::Replacement => {
                 subject.run_and_undo(async |subject| transfers::replacement(subject, results).await).await
             }

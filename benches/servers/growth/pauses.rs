@@ -1,71 +1,37 @@
-//! Work that visits every key: its CPU time, and the pauses that it causes in writes to another bucket.
+//! Work that visits every key: its CPU time, and the pauses that it causes in client writes.
 
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
-
 use super::api::{Api, poll, wait_for};
+use super::clients::Clients;
 use super::records::BUCKET;
 use super::results::Results;
 use super::subject::Subject;
 use crate::Result;
 
-/// Keeps the writes below the 32 a second at which workers yield. A pause can be up to this much longer than it appears.
-const WRITE_INTERVAL: Duration = Duration::from_millis(40);
-const WRITES_PER_GAUGE_READING: u64 = 250;
 /// Time within which the compaction worker responds to deleted data.
 const COMPACTION_DELAY: Duration = Duration::from_secs(7);
 
-/// Runs `work` beside a client's writes, and adds the rows for the pauses. Returns the node's CPU seconds.
+/// Runs `work` beside client writes, and adds the rows for its pauses and duration. Returns its CPU seconds.
 async fn beside_writes(
     subject: &Subject,
     name: &str,
     results: &mut Results,
     work: impl Future<Output = Result<()>>,
 ) -> Result<f64> {
-    // The first write after a start may wait for the node.
-    write(subject.api, "first").await?;
-    let is_done = Cell::new(false);
-    let mut slowest = Duration::ZERO;
-    let mut jobs = Vec::new();
-    let pid = subject.pid(0)?;
-    let writer = async {
-        for count in 1_u64.. {
-            slowest = slowest.max(write(subject.api, &format!("{pid}-{count}")).await?);
-            let is_last = is_done.get();
-            if is_last || count.is_multiple_of(WRITES_PER_GAUGE_READING) {
-                // Release 0.5.0 lacks this gauge.
-                jobs.extend(subject.api.metric("storage_job_longest_seconds").await.ok());
-            }
-            if is_last {
-                break;
-            }
-            sleep(WRITE_INTERVAL).await;
-        }
-        Ok(())
-    };
     let timer = subject.timer()?;
-    tokio::try_join!(writer, async { work.await.map(|()| is_done.set(true)) })?;
-    results.add(&format!("{name}: slowest write, ms"), [slowest.as_secs_f64() * 1e3]);
-    results.add(&format!("{name}: longest job, ms"), jobs.into_iter().map(|seconds| seconds * 1e3).reduce(f64::max));
-    Ok(timer.seconds())
-}
-
-/// Times a write, with its retries. Its bucket is stored before the records, so it changes what a scan has passed.
-async fn write(api: Api, key: &str) -> Result<Duration> {
     let started = Instant::now();
-    api.request("PUT", &format!("/v1/kv/other/{key}?timeout=30s"), "{}").await?;
-    Ok(started.elapsed())
+    let writes = Clients::new(subject, 0).beside(work).await?;
+    results.add(&format!("{name}: duration, s"), [started.elapsed().as_secs_f64()]);
+    writes.report(name, results);
+    Ok(writes.net_seconds(subject, &[timer]).await?[0])
 }
 
-/// Measures the writes alone, for comparison.
-pub(super) async fn idle(subject: &Subject, time: Duration, results: &mut Results) -> Result<()> {
-    let wait = async {
-        sleep(time).await;
-        Ok(())
-    };
-    beside_writes(subject, "Idle", results, wait).await.map(drop)
+pub(super) async fn compaction(subject: &mut Subject, results: &mut Results) -> Result<()> {
+    subject.reset().await?;
+    let seconds = beside_writes(subject, "Compaction", results, subject.api.run("compaction", subject.limit())).await?;
+    results.add("Compaction: CPU per key, µs", [subject.micros_per_key(seconds)]);
+    Ok(())
 }
 
 pub(super) async fn scrub(subject: &mut Subject, results: &mut Results) -> Result<()> {
@@ -94,8 +60,7 @@ pub(super) async fn change_n(subject: &mut Subject, results: &mut Results) -> Re
     let runs = api.runs("purging").await?;
     let change = async {
         api.request("PUT", &format!("/v1/buckets/{BUCKET}?timeout=30s"), r#"{"n":2}"#).await?;
-        wait_for("the change of n", subject.limit(), async || has_purger_finished(api, runs).await).await?;
-        subject.settle().await
+        wait_for("the change of n", subject.limit(), async || has_purger_finished(api, runs).await).await
     };
     let seconds = beside_writes(subject, "Change of n", results, change).await?;
     api.check_count("bucket_keys", subject.keys).await?;
@@ -115,8 +80,7 @@ pub(super) async fn purge(subject: &mut Subject, limit: Duration, results: &mut 
         api.request("POST", &format!("/v1/buckets/{BUCKET}/purge?timeout=30s"), "").await?;
         has_finished = poll(limit, async || has_purger_finished(api, runs).await).await?;
         if has_finished {
-            poll(COMPACTION_DELAY, async || Ok(share_left().await? < 0.01)).await?;
-            subject.settle().await?;
+            poll(COMPACTION_DELAY, async || Ok(share_left().await? < 0.1)).await?;
         }
         Ok(())
     };

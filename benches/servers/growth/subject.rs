@@ -53,7 +53,7 @@ impl Subject {
 
     /// Returns the time after which a piece of work counts as stuck.
     pub(super) fn limit(&self) -> Duration {
-        Duration::from_secs(180) + Duration::from_micros(40 * self.keys)
+        Duration::from_secs(180) + Duration::from_micros(400 * self.keys)
     }
 
     pub(super) fn pid(&self, node: usize) -> Result<u32> {
