@@ -31,6 +31,8 @@ struct Peer {
     informed_in: Option<u64>,
     /// Invalidations that this node missed, as counted by the peer's current process.
     missed_by_me: u64,
+    /// The clock reading at which the peer last reported such a miss, or zero once the report counts as lost.
+    miss_reported_at: u64,
     /// Invalidations that the peer missed, as counted here.
     missed_by_peer: u64,
     /// The key tokens of the latest of those, until the peer has seen them.
@@ -87,6 +89,8 @@ pub(super) struct Contacts {
     latest_gap: AtomicU64,
     /// The earliest `contact_until`.
     next_expiry: AtomicU64,
+    /// The latest `miss_reported_at` of the peers that have left, until the report counts as lost.
+    former_miss_report: AtomicU64,
 }
 
 impl Contacts {
@@ -102,6 +106,7 @@ impl Contacts {
             gaps: Mutex::new(gaps),
             latest_gap: AtomicU64::new(1),
             next_expiry: AtomicU64::new(u64::MAX),
+            former_miss_report: AtomicU64::new(0),
         }
     }
 
@@ -184,7 +189,7 @@ impl Contacts {
         let mut peers = self.lock();
         let former: Vec<_> = peers.keys().copied().filter(|store| !members.contains(store)).collect();
         for store in former {
-            peers.remove(&store);
+            self.former_miss_report.fetch_max(peers.remove(&store).map_or(0, |peer| peer.miss_reported_at), SeqCst);
             self.record_unless(Gap::Member(store), bugs::CACHE_IGNORES_LOST_CONTACT);
             self.gaps.lock().forget_member(store);
         }
@@ -226,6 +231,7 @@ impl Contacts {
         }
         for gap in peer.exchange_misses(status) {
             self.record_unless(gap, bugs::CACHE_IGNORES_MISSED_COUNT);
+            peer.miss_reported_at = self.last_reading.load(SeqCst);
         }
     }
 
@@ -272,6 +278,14 @@ impl Contacts {
         if let Some(peer) = self.lock().get_mut(&store) {
             peer.count_miss(token);
         }
+    }
+
+    /// Returns the reading of the latest miss whose reporter has left or become unreachable since the last call, or zero.
+    pub(super) fn take_lost_miss_report(&self) -> u64 {
+        let mut peers = self.lock();
+        let unreachable = peers.values_mut().filter(|peer| peer.failures >= MAX_TIMEOUTS);
+        let readings = unreachable.map(|peer| std::mem::take(&mut peer.miss_reported_at));
+        readings.fold(self.former_miss_report.swap(0, SeqCst), u64::max)
     }
 
     /// Returns the peers that know of invalidations that this node missed.

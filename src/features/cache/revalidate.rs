@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::catalog::Target;
+use super::handoff::Handoff;
 use super::messages::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
 use super::state::Cache;
 use super::write::NO_REQUEST;
@@ -93,6 +94,9 @@ impl Cache {
             return;
         }
         let _permit = self.revalidations.acquire().await;
+        if Handoff::applies_to(&target.bucket) {
+            self.drop_unverifiable_entries();
+        }
         // Another reader may have finished meanwhile.
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;

@@ -215,6 +215,7 @@ impl Cache {
             self.catalog_changed.notify_one();
         }
         catalog.buckets.values().for_each(|bucket| self.handoff.update_log(bucket, None, now));
+        self.drop_unverifiable_entries();
         let mut last_sweep = self.last_sweep.lock();
         if last_sweep.0.version != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
             let (earlier, _) = std::mem::replace(&mut *last_sweep, (Arc::clone(&catalog), now));
@@ -223,6 +224,26 @@ impl Cache {
         self.metrics.cache.bytes.set(gauge_value(memory.weight()));
         self.metrics.cache.entries.set(gauge_value(memory.len()));
         self.metrics.cache.running_loads.set(gauge_value(self.table.running_loads()));
+    }
+
+    /// Drops the values that a missed write may have replaced, once the peer that knew its version is lost. A fleet's
+    /// member does not return, so a revalidation could accept them permanently. Other owners can supply the current ones.
+    pub(super) fn drop_unverifiable_entries(&self) {
+        // No revalidation may begin before the values are gone.
+        let _sweeping = self.last_sweep.lock();
+        let reported_at = self.contacts.take_lost_miss_report();
+        if reported_at == 0 {
+            return;
+        }
+        let catalog = self.catalog();
+        let in_fleet = catalog.buckets.values().filter(|bucket| Handoff::applies_to(bucket));
+        let namespaces: Vec<_> = in_fleet.map(|bucket| bucket.namespace).collect();
+        if !namespaces.is_empty() {
+            self.table.memory.retain(|key, entry| {
+                let is_verified = entry.validated() >= reported_at && !entry.is_provisional();
+                is_verified || entry.record.value.is_none() || !namespaces.contains(&key.0)
+            });
+        }
     }
 
     /// Removes the entries that `catalog` has no use for. Returns those that a new owner should get.

@@ -142,8 +142,6 @@ group! {
     pub ReplicaMetrics {
         forgotten: Counter = Counter::default(), "forgotten_objects",
             "Objects deleted because this node lost ownership of their partition or is acquiring it again";
-        ingested: Counter = Counter::default(), "ingested_objects",
-            "Transferred objects that were stored as whole table files, which costs less than merging them";
         expired: Counter = Counter::default(), "expired_objects",
             "Objects deleted because all their versions expired";
         purged: Counter = Counter::default(), "purged_objects",

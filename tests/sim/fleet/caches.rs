@@ -136,6 +136,28 @@ fn entries_in_transit_do_not_outlive_the_deletion_of_all_listed_keys() {
 }
 
 #[test]
+fn deleted_entry_stays_deleted_after_the_loss_of_all_members_that_saw_the_delete() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        for instance in &instances {
+            load_all(instance).await?;
+        }
+        fleet.isolate(&instances[2..]);
+        fleet.time.sleep(2 * SECOND).await;
+        for key in 0..KEYS {
+            instances[0].cache.delete(&key.to_string()).await.map_err(|error| error.to_string())?;
+        }
+        fleet.heal();
+        fleet.time.sleep(3 * SECOND).await;
+        fleet.crash(&instances[..2], quorate::sim::net::CrashKind::Killed).await;
+        fleet.time.sleep(2 * SECOND).await;
+        let hits = load_all(&instances[2]).await?;
+        ensure!(hits == 0, "{hits} deleted entries came back");
+        Ok(())
+    });
+}
+
+#[test]
 fn result_of_a_slow_loader_is_cached_unless_the_key_was_written_meanwhile() {
     assert_holds(Setup::default(), async |fleet| {
         let instances = fleet.found(3).await?;
