@@ -16,8 +16,10 @@ use crate::protocol::types::Wall;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The index of expiry times has whole seconds.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The change logs keep the store's limit divided by this. A short record takes five times its size in memory.
-const LOG_DIVISOR: u64 = 64;
+/// The change logs keep the larger of these parts of the store's limit and of its free space. A short record takes five
+/// times its size in memory.
+const LIMIT_DIVISOR: u64 = 64;
+const FREE_SPACE_DIVISOR: u64 = 12;
 
 /// Starts the tasks, if the store is in memory and has a limit.
 pub(crate) fn spawn(node: &NodeContext, gossiper: &Gossiper) {
@@ -33,7 +35,8 @@ async fn run_log_trimming(node: NodeContext) {
         node.env.clock.sleep(POLL_INTERVAL).await;
         let Some((space, _)) = tracker.space().filter(|_| tracker.is_under_pressure()) else { continue };
         let feeds = node.layout_manager.newest().map_or(0, |layout| layout.feeds().count() as u64);
-        let Some(max_bytes) = (space.total / LOG_DIVISOR).checked_div(feeds) else { continue };
+        let all_bytes = (space.total / LIMIT_DIVISOR).max(space.free / FREE_SPACE_DIVISOR);
+        let Some(max_bytes) = all_bytes.checked_div(feeds) else { continue };
         if let Err(error) = node.replica.trim_change_logs(Wall(0), max_bytes).await {
             debug!(%error, "cannot shorten the change logs; will retry");
         }

@@ -25,7 +25,10 @@ pub(super) enum CursorExpiry {
     FeedEnded,
     #[error("it is from another cluster, or from before a snapshot restore")]
     OtherCluster,
-    #[error("a node has deleted later changes (see node.changes.retention and node.changes.max_bytes)")]
+    #[error(
+        "a node has deleted later changes, because of node.changes.retention or node.changes.max_bytes, or because its \
+         in-memory store is half full"
+    )]
     Trimmed,
     #[error("too many of the replicas that logged later changes were replaced or rolled back")]
     LogsLost,

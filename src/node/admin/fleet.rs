@@ -109,7 +109,7 @@ pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) ->
             format!("force --gone {}", names.join(" --gone "))
         };
         format!(
-            "they may only be cut off, so check the network. If they have stopped for good, take them out of the \
+            "they may only be cut off, so check the network. If they will not return, take them out of the \
              seeds' DNS records, or run `quorate layout {command} --accept-data-loss`"
         )
     };

@@ -1,4 +1,4 @@
-//! What an application sees of its fleet: the stream of events, and the memory of a node that rejoins.
+//! The events that an application receives from its fleet, and the memory of a node that rejoins.
 
 use futures_util::StreamExt as _;
 use quorate::diagnostics::NodeEvent;

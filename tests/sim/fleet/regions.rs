@@ -111,3 +111,22 @@ fn last_member_of_a_cut_region_fails_to_stop_cleanly() {
         Ok(())
     });
 }
+
+#[test]
+fn two_members_that_stop_together_during_a_cut_cause_no_loss_when_a_guest_is_admitted() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
+        let (home, remote) = instances.split_at(3);
+        fleet.isolate(remote);
+        fleet.time.sleep(4 * SECOND).await;
+        let keys = write_keys(&home[0], "during", Level::LocalQuorum).await?;
+        let guest = fleet.start(1).await.remove(0);
+        fleet.isolate(remote);
+        fleet.until("the guest is ready", || guest.is_ready()).await?;
+        fleet.stop_all(&home[1..]).await?;
+        fleet.heal();
+        fleet.settle().await?;
+        check_unmarked(fleet)?;
+        check_keys(&guest, &keys, Level::LocalQuorum).await
+    });
+}

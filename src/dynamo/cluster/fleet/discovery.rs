@@ -1,4 +1,4 @@
-//! What an empty instance learns about the seed addresses before it founds or joins a fleet.
+//! Collects the state of the seed addresses, which an empty instance needs before it founds or joins a fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -140,8 +140,12 @@ impl Casualties<'_> {
         let regions = replicas_of(layout, partition, bucket).regions;
         let is_short = |RegionReplicaSet { owners, .. }: &RegionReplicaSet<'_>| {
             let is_usable = |copy: &&RegionalCopy| {
-                let has_copy =
-                    |owner| copy.until_layout.is_none_or(|last| layout.version() <= last && owner == copy.holder);
+                let has_copy = |owner| match copy.until_layout {
+                    None => true,
+                    Some(last) if layout.version() <= last => owner == copy.holder,
+                    // The source took no write in this layout, whose earlier data still counts in an older one.
+                    Some(_) => layout.version() > self.view.last_complete().version(),
+                };
                 owners.iter().any(|owner| self.survives(*owner) && has_copy(*owner))
             };
             let is_copied = |owner| self.copies.iter().filter(is_usable).any(|copy| copy.source == owner);
