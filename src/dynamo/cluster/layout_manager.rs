@@ -524,10 +524,11 @@ impl LayoutManager {
                     .iter()
                     .all(|bucket| snapshot.view().may_delete(partition, bucket.as_ref()))
                 {
-                    inner.replica.begin_ownership(partition, chain.newest().version()).await?;
+                    inner.replica.prepare_ownership(partition, chain.newest().version()).await?;
                 }
             }
         }
+        // This also flushes the changes to all those partitions.
         inner.replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode())]).await?;
         let (version, hash) = (chain.newest().version(), chain.newest().hash());
         if version > before {

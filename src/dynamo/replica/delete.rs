@@ -16,7 +16,7 @@ use super::index::index_digest;
 use super::leaves::Element;
 use super::place::bucket_of;
 use super::scan::{Chunk, Limit, Span, end_of, successor};
-use super::secondary::job_len;
+use super::secondary::IndexSet;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
@@ -24,7 +24,7 @@ use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Bucket, Digest, PartitionId};
 
-const STEP: Limit = Limit::keys(1024);
+const STEP: DeleteStep = DeleteStep { limit: Limit::keys(1024), durability: Durability::Flush };
 const PURGED_KEYS_PER_STEP: usize = 4096;
 /// Maximum buckets that one step of a search skips.
 const SEEKS_PER_STEP: usize = 64;
@@ -40,6 +40,13 @@ pub struct DigestPage {
     pub entries: Vec<(Bytes, Digest)>,
     /// Key to resume after, or `None` on the last page.
     pub next: Option<Bytes>,
+}
+
+/// The size and durability of one commit that deletes objects.
+#[derive(Clone, Copy)]
+pub(super) struct DeleteStep {
+    pub(super) limit: Limit,
+    pub(super) durability: Durability,
 }
 
 /// The position of a purge in a partition. The default is its start.
@@ -74,8 +81,15 @@ impl Deletion {
     }
 
     /// Reads the first keys of a span, including those that lack a record or an index entry.
-    fn read(storage: &dyn Storage, grid: Grid, span: &Span, limit: Limit) -> Result<Chunk<Vec<Self>>, StorageError> {
-        let records = span.read_records(storage, limit)?;
+    fn read(
+        storage: &dyn Storage,
+        grid: Grid,
+        span: &Span,
+        limit: Limit,
+        indexes: &IndexSet,
+    ) -> Result<Chunk<Vec<Self>>, StorageError> {
+        let records =
+            span.read_indexed_records(storage, limit, &|stored, record| indexes.estimate_entries(stored, record))?;
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
             let record = record.ok();
@@ -158,25 +172,20 @@ impl Replica {
     pub(super) async fn delete_chunk(
         &self,
         span: Span,
-        limit: Limit,
+        DeleteStep { limit, durability }: DeleteStep,
         buckets: BucketFn<bool>,
         objects: impl Fn(&Deletion) -> bool + Send + 'static,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let partition = span.partition;
         let grid = self.inner.grid;
-        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, limit);
+        let indexes = self.inner.indexes.load_full();
+        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, limit, &indexes);
         let step = self.scan_step(span, read, move |shard, chunk| {
-            let mut chunk = chunk?;
-            let indexes = shard.indexes.load();
-            let entries = |object: &Deletion| {
-                object.record.as_ref().map_or(0, |record| indexes.estimate_entries(&object.stored, record))
-            };
-            chunk.truncate(job_len(&chunk.items, entries), |object| &object.stored);
-            let Chunk { items, next } = chunk;
+            let Chunk { items, next } = chunk?;
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
             let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
             let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
-            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()))?;
+            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()), durability)?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, next))
         });
@@ -249,7 +258,7 @@ impl Replica {
             if is_last {
                 changes.uncount_generations(&old);
             }
-            let deleted = shard.delete(partition, &[&items], changes)?;
+            let deleted = shard.delete(partition, &[&items], changes, Durability::Flush)?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, (!is_last).then(|| PurgeCursor(next.unwrap_or_default()))))
         });
@@ -325,13 +334,14 @@ fn shortly_before(key: &[u8]) -> Bytes {
 }
 
 impl Shard {
-    /// Durably deletes objects together with `changes`, which must have counted nothing yet, and returns their number. No
+    /// Deletes objects together with `changes`, which must have counted nothing yet, and returns their number. No
     /// other key may sort between those of one run.
     pub(super) fn delete(
         &self,
         partition: PartitionId,
         runs: &[&[Deletion]],
         mut changes: Changes<'_>,
+        durability: Durability,
     ) -> Result<u64, ReplicaError> {
         let all = || runs.iter().copied().flatten();
         if all().any(|object| object.counted.is_none()) {
@@ -359,7 +369,7 @@ impl Shard {
                 record.iter().for_each(|record| changes.batch.report_replaced_record(stored, record.len(), 0));
             }
         }
-        changes.commit(Durability::Flush)?;
+        changes.commit(durability)?;
         let keys = all().map(|object| &object.stored);
         let quarantined: Vec<Bytes> = keys.filter(|stored| self.health.is_quarantined(stored)).cloned().collect();
         if !quarantined.is_empty() {

@@ -359,6 +359,11 @@ impl Replica {
         self.update_gc_state(partition, move |_, gc_state| gc_state.begin_ownership(layout)).await
     }
 
+    /// Like [`Self::begin_ownership`], but the caller must flush before it adopts the layout.
+    pub(crate) async fn prepare_ownership(&self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
+        self.change_gc_state(partition, Durability::Os, move |_, gc_state| gc_state.begin_ownership(layout)).await
+    }
+
     /// Returns whether this node's replies for a partition count toward quorums.
     #[must_use]
     pub fn counts_toward_quorum(&self, partition: PartitionId) -> bool {
@@ -564,6 +569,15 @@ impl Replica {
         partition: PartitionId,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
+        self.change_gc_state(partition, Durability::Flush, step).await
+    }
+
+    async fn change_gc_state<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        durability: Durability,
+        step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
         self.run(partition, move |shard| {
             shard.check_writable()?;
             let before = shard.gc_states.of(partition).unwrap_or_default();
@@ -571,7 +585,7 @@ impl Replica {
             let result = step(shard, &mut gc_state);
             // An unchanged state is already on disk, as when a step is retried after a lost reply.
             if gc_state != *before {
-                shard.commit_gc_state(partition, gc_state, Batch::new())?;
+                shard.commit_gc_state(partition, gc_state, Batch::new(), durability)?;
             }
             Ok(result)
         })
@@ -587,10 +601,16 @@ impl Shard {
         })
     }
 
-    fn commit_gc_state(&self, partition: PartitionId, gc_state: GcState, mut batch: Batch) -> Result<(), ReplicaError> {
+    fn commit_gc_state(
+        &self,
+        partition: PartitionId,
+        gc_state: GcState,
+        mut batch: Batch,
+        durability: Durability,
+    ) -> Result<(), ReplicaError> {
         let unflushed = self.env.buggify.breaks(bugs::GC_STEP_SKIPS_FLUSH);
         batch.put(Keyspace::Meta, partition_key(COLLECT, partition), gc_state.encode());
-        let durability = if unflushed { Durability::Os } else { Durability::Flush };
+        let durability = if unflushed { Durability::Os } else { durability };
         self.storage.commit(batch, durability).map_err(|error| {
             self.enter_read_only(&error);
             ReplicaError::ReadOnly(error.to_string())
@@ -682,7 +702,7 @@ impl Shard {
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             batch.put(Keyspace::Meta, key, value);
         }
-        self.commit_gc_state(partition, gc_state, batch)?;
+        self.commit_gc_state(partition, gc_state, batch, Durability::Flush)?;
         self.identity.raise_gc_watermark(partition, floor);
         self.metrics.collect.dropped.inc_by(dropped);
         self.metrics.collect.retired.inc_by(retired);
@@ -709,7 +729,11 @@ impl Shard {
         let before = self.gc_states.of(partition).unwrap_or_default();
         let mut gc_state = (*before).clone();
         gc_state.observe_epochs(sealed, drained);
-        if gc_state == *before { Ok(()) } else { self.commit_gc_state(partition, gc_state, Batch::new()) }
+        if gc_state == *before {
+            Ok(())
+        } else {
+            self.commit_gc_state(partition, gc_state, Batch::new(), Durability::Flush)
+        }
     }
 
     /// Rejects a hint whose object was read under too old a GC epoch.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::class::bucket_prefix_of;
 use super::place::range_of;
+use super::secondary::ENTRIES_PER_JOB;
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
@@ -69,13 +70,25 @@ impl Span {
 
     /// Reads the first records. If one is unreadable, follows the index instead, so that it hides no other.
     pub(super) fn read_records(&self, storage: &dyn Storage, limit: Limit) -> Result<Chunk<Records>, StorageError> {
-        let size = |record: &Result<Bytes, _>| record.as_ref().map_or(0, Bytes::len);
+        self.read_indexed_records(storage, limit, &|_, _| 0)
+    }
+
+    /// Like [`Self::read_records`], but each record's `entries` in secondary indexes count toward the limit too.
+    pub(super) fn read_indexed_records(
+        &self,
+        storage: &dyn Storage,
+        limit: Limit,
+        entries: &dyn Fn(&[u8], &[u8]) -> usize,
+    ) -> Result<Chunk<Records>, StorageError> {
+        let size = |stored: &Bytes, record: &Result<Bytes, _>| {
+            record.as_ref().map_or(0, |record| record.len() + limit.weight_of_entries(entries(stored, record)))
+        };
         let records = self.scan(storage, Keyspace::Objects).map(|entry| entry.map(|(key, record)| (key, Ok(record))));
-        limit.collect(records, size).or_else(|_| {
+        limit.collect_by(records, size).or_else(|_| {
             let load = |(stored, _): (Bytes, Bytes)| {
                 storage.get(Keyspace::Objects, &stored).transpose().map(|record| (stored, record))
             };
-            limit.collect(self.scan(storage, Keyspace::Index).filter_map(|entry| entry.map(load).transpose()), size)
+            limit.collect_by(self.scan(storage, Keyspace::Index).filter_map(|entry| entry.map(load).transpose()), size)
         })
     }
 }
@@ -111,16 +124,29 @@ impl Limit {
         Self { keys, bytes: 4 << 20 }
     }
 
+    /// Returns the bytes for which entries of secondary indexes count, so that a job's worth of them reaches the limit.
+    pub(super) const fn weight_of_entries(self, entries: usize) -> usize {
+        entries * self.bytes.div_ceil(ENTRIES_PER_JOB)
+    }
+
     pub(super) fn collect<T, E>(
         self,
         entries: impl Iterator<Item = Result<(Bytes, T), E>>,
         size_of: impl Fn(&T) -> usize,
     ) -> Result<Chunk<Vec<(Bytes, T)>>, E> {
+        self.collect_by(entries, |_, value| size_of(value))
+    }
+
+    fn collect_by<T, E>(
+        self,
+        entries: impl Iterator<Item = Result<(Bytes, T), E>>,
+        size_of: impl Fn(&Bytes, &T) -> usize,
+    ) -> Result<Chunk<Vec<(Bytes, T)>>, E> {
         let mut items = Vec::new();
         let mut bytes = 0;
         for entry in entries {
             let (key, value) = entry?;
-            bytes += key.len() + size_of(&value);
+            bytes += key.len() + size_of(&key, &value);
             let next = (items.len() + 1 >= self.keys || bytes >= self.bytes).then(|| key.clone());
             items.push((key, value));
             if next.is_some() {
@@ -136,16 +162,6 @@ pub(super) struct Chunk<T> {
     pub(super) items: T,
     /// The key to resume after, or `None` if the chunk covers the whole span.
     pub(super) next: Option<Bytes>,
-}
-
-impl<T> Chunk<Vec<T>> {
-    /// Leaves all but the first `len` items to the next step.
-    pub(super) fn truncate(&mut self, len: usize, key_of: impl Fn(&T) -> &Bytes) {
-        if len < self.items.len() {
-            self.items.truncate(len);
-            self.next = self.items.last().map(|last| key_of(last).clone());
-        }
-    }
 }
 
 /// The scans that are running on a shard. Each ends when its owner drops it.

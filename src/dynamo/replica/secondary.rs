@@ -25,7 +25,7 @@ use super::shard::Shard;
 use super::{Place, Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, INDEX_ENTRIES, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
-use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, Skipped};
+use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, MAX_ELEMENTS, Skipped};
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{Grid, Layout};
 use crate::protocol::types::sync::Mutex;
@@ -47,7 +47,9 @@ pub(super) fn job_len<T>(items: &[T], entries: impl Fn(&T) -> usize) -> usize {
 
 /// Estimates a record's entries in one index without parsing it. Each further element of an array follows a comma.
 fn estimate_entries(record: &[u8]) -> usize {
-    1 + memchr::memchr_iter(b',', record).count()
+    let arrays = memchr::memchr(b'[', record).zip(memchr::memrchr(b']', record));
+    let arrays = arrays.and_then(|(first, last)| record.get(first..last)).unwrap_or_default();
+    1 + memchr::memchr_iter(b',', arrays).count().min(MAX_ELEMENTS)
 }
 
 /// A position among a bucket's records.

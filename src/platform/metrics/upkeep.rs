@@ -15,6 +15,8 @@ group! {
             "Longest time for which one job has kept a storage thread from writes, in the last one to two minutes";
         uncounted_partitions: Gauge = Gauge::default(), "uncounted_partitions",
             "Partitions whose bucket sizes and tombstones this node is still counting";
+        ingested: Counter = Counter::default(), "ingested_objects",
+            "Transferred objects that were stored as whole table files, which costs less than merging them";
         repair_scanned: Counter = Counter::default(), "repair_scanned_keys",
             "Index entries that anti-entropy scanned on this node, for its own comparisons and those of its peers";
     }

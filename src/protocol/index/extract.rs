@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::term::Term;
 
 /// Number of an array's elements that are indexed.
-const MAX_ELEMENTS: usize = 1000;
+pub(crate) const MAX_ELEMENTS: usize = 1000;
 /// The start of the content types of Redis collections. Their JSON is replaced by pages as they grow.
 const COLLECTION_TYPES: &str = "application/vnd.quorate.";
 

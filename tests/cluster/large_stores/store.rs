@@ -24,6 +24,7 @@ pub(super) struct Counts {
     /// The most changes in one commit, in any keyspace.
     pub(super) largest_commit: usize,
     pub(super) ingested_files: u64,
+    pub(super) flushed_commits: u64,
 }
 
 /// A step in the life of a table file.
@@ -89,7 +90,7 @@ impl Store {
         }
     }
 
-    fn admit(&self, batch: &Batch) -> Result<(), StorageError> {
+    fn admit(&self, batch: &Batch, durability: Durability) -> Result<(), StorageError> {
         if self.is_killed() {
             return Err(StorageError::Io("killed".into()));
         }
@@ -101,6 +102,7 @@ impl Store {
         self.steps_left.fetch_sub(changes().any(is_step).into(), SeqCst);
         let deletes = changes().filter(|change| matches!(change, Change::Delete(Keyspace::Objects, _)));
         let mut counts = self.counts.lock().unwrap();
+        counts.flushed_commits += u64::from(durability == Durability::Flush);
         counts.single_deletes += deletes.count() as u64;
         counts.largest_commit = counts.largest_commit.max(changes().len());
         Ok(())
@@ -128,7 +130,7 @@ impl Storage for Store {
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
-        self.admit(&batch)?;
+        self.admit(&batch, durability)?;
         self.rocks.commit(batch, durability)
     }
 
@@ -146,7 +148,7 @@ impl Storage for Store {
         batch: Batch,
         durability: Durability,
     ) -> Result<Committed, StorageError> {
-        self.admit(&batch)?;
+        self.admit(&batch, durability)?;
         self.rocks.commit_with_range_deletes(ranges, batch, durability)
     }
 }

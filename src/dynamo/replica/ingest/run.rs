@@ -1,6 +1,6 @@
 //! One run: objects of one bucket generation, their table files, and what they add to the leaves and the census.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Included;
 use std::sync::Arc;
 
@@ -122,6 +122,8 @@ pub(super) struct Run {
     counted: Vec<(Bytes, Contribution)>,
     /// Of the objects in the files. Sorted once those are finished.
     fingerprints: Vec<u64>,
+    /// The keys that were left out of the files, so that no conflict is possible.
+    merged_keys: BTreeSet<Bytes>,
     /// The number and size of this node's records in the range, as each page found them.
     local_keys: usize,
     local_bytes: usize,
@@ -141,6 +143,7 @@ impl Run {
             leaves: BTreeMap::new(),
             counted: Vec::new(),
             fingerprints: Vec::new(),
+            merged_keys: BTreeSet::new(),
             local_keys: 0,
             local_bytes: 0,
         }
@@ -158,7 +161,7 @@ impl Run {
         self.bytes >= max_bytes
             || self.leaves.len() + self.counted.len() >= MAX_DERIVED_ROWS
             || self.fingerprints.len() >= MAX_OBJECTS
-            || self.local_keys >= FULL_OF_LOCAL_RECORDS.keys
+            || self.local_keys.max(self.merged_keys.len()) >= FULL_OF_LOCAL_RECORDS.keys
             || self.local_bytes >= FULL_OF_LOCAL_RECORDS.bytes
     }
 
@@ -194,6 +197,7 @@ impl Run {
         for request in requests {
             // An empty object would lack this node's own dots, which looks like a rollback.
             if local.get(&request.place.stored).is_none_or(|entry| !entry.object.is_empty()) {
+                self.merged_keys.insert(request.place.stored.clone());
                 checked.to_merge.push(request.clone());
                 continue;
             }
@@ -268,8 +272,8 @@ impl Run {
     /// Returns the saved records that the ingested files have replaced, even by equal ones.
     fn find_conflicts(&self, shard: &Shard, intent: &Intent) -> Result<Vec<Conflict>, Refusal> {
         let mut conflicts = Vec::new();
-        // `multi_get` bypasses the record cache, which knows nothing of the files.
-        for (stored, saved) in &intent.records {
+        for (stored, saved) in intent.records.iter().filter(|(stored, _)| !self.merged_keys.contains(stored)) {
+            // `multi_get` bypasses the record cache, which knows nothing of the files.
             let found = shard.storage.multi_get(Keyspace::Objects, std::slice::from_ref(stored)).pop().transpose()?;
             let record = found.flatten().ok_or(Refusal::LocalRecords)?;
             let current = Version::decode(shard, stored, &record).ok_or(Refusal::LocalRecords)?;
@@ -306,7 +310,7 @@ impl Run {
             changes.replace(partition, stored, Contribution::default(), *contribution);
         }
         Changes::new(shard, shard.batch_of(merged, changes.into_batch())).commit(Durability::Flush)?;
-        shard.metrics.replica.ingested.inc_by(self.fingerprints.len() as u64);
+        shard.metrics.upkeep.ingested.inc_by(self.fingerprints.len() as u64);
         Ok(())
     }
 }

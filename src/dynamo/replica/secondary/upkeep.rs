@@ -15,7 +15,7 @@ use super::super::derived::Changes;
 use super::super::scan::{Limit, Span};
 use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
-use super::{ENTRIES_PER_JOB, IndexPhase, LocalIndex, LocalIndexes, RecordCursor, estimate_entries, job_len};
+use super::{IndexPhase, LocalIndex, LocalIndexes, RecordCursor, estimate_entries};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
@@ -57,17 +57,14 @@ impl LocalIndex {
     ) -> Step<RecordCursor> {
         let mut suspects = Vec::new();
         let mut left = STEP;
-        let mut total_entries = 0;
         for partition in (cursor.partition..grid.q()).take(PARTITIONS_PER_STEP).map(PartitionId) {
             let prefix = [&bucket_prefix(partition, &self.bucket)[..], &self.generation.to_be_bytes()].concat();
             let span = Span::of_prefix(partition, prefix.into()).after(&cursor.after.into());
-            let mut chunk = span.read_records(storage, left)?;
-            let entries = |(_, record): &(_, Result<Bytes, _>)| record.as_deref().map_or(0, estimate_entries);
-            chunk.truncate(job_len(&chunk.items, entries), |(stored, _)| stored);
-            total_entries += chunk.items.iter().map(entries).sum::<usize>();
+            let chunk = span.read_indexed_records(storage, left, &|_, record| estimate_entries(record))?;
             for (stored, record) in chunk.items {
+                let size = |record: &Bytes| record.len() + STEP.weight_of_entries(estimate_entries(record));
                 left.keys = left.keys.saturating_sub(1);
-                left.bytes = left.bytes.saturating_sub(stored.len() + record.as_ref().map_or(0, Bytes::len));
+                left.bytes = left.bytes.saturating_sub(stored.len() + record.as_ref().map_or(0, size));
                 if is_suspect(&stored, record.ok()) {
                     suspects.push(Suspect { place: Place { partition, leaf: 0, stored }, surplus: None });
                 }
@@ -76,9 +73,6 @@ impl LocalIndex {
                 return Ok((suspects, Some(RecordCursor { partition: partition.0, after: after.into() })));
             }
             cursor = RecordCursor { partition: partition.0 + 1, after: Vec::new() };
-            if total_entries >= ENTRIES_PER_JOB {
-                break;
-            }
         }
         Ok((suspects, Some(cursor).filter(|cursor| cursor.partition < grid.q())))
     }

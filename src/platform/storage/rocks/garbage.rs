@@ -108,12 +108,13 @@ impl Garbage {
         let encoded = encode(deleted.iter());
         self.unsynced_bytes = deleted.iter().fold(self.unsynced_bytes, |sum, range| sum.saturating_add(range.bytes));
         self.ranges.extend(deleted);
-        if self.ranges.len() > MAX_RANGES || self.is_torn {
-            return self.coalesce_and_save();
+        if self.ranges.len() > MAX_RANGES {
+            self.coalesce_and_save();
+        } else if !self.is_torn {
+            let appended = self.append(&encoded);
+            self.is_torn = appended.is_err();
+            log_failure(appended);
         }
-        let appended = self.append(&encoded);
-        self.is_torn = appended.is_err();
-        log_failure(appended);
     }
 
     fn append(&mut self, entries: &[u8]) -> std::io::Result<()> {
@@ -124,12 +125,16 @@ impl Garbage {
         (&**self.file.insert(file)).write_all(entries)
     }
 
-    /// Returns the file if the caller must sync it, because it has unsynced deletions of at least `bytes`.
+    /// Returns the file if the caller must sync it, because it has unsynced deletions of at least `bytes`. Rewrites a
+    /// torn file instead.
     pub(super) fn take_unsynced(&mut self, bytes: u64) -> Option<Arc<File>> {
         if self.unsynced_bytes < bytes {
             return None;
         }
         self.unsynced_bytes = 0;
+        if self.is_torn {
+            self.coalesce_and_save();
+        }
         self.file.clone()
     }
 
@@ -214,7 +219,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let entries = encode([range(1, 2, 100), range(3, 4, 20)].iter());
         fs::write(dir.path().join("DELETED-objects"), &entries[..entries.len() - 3]).unwrap();
-        Garbage::load(dir.path(), Keyspace::Objects).record(vec![range(5, 6, 3)]);
+        let mut garbage = Garbage::load(dir.path(), Keyspace::Objects);
+        garbage.record(vec![range(5, 6, 3)]);
+        assert!(garbage.take_unsynced(1).is_none());
         assert_eq!(Garbage::load(dir.path(), Keyspace::Objects).bytes(), 103);
     }
 

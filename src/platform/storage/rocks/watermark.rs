@@ -32,7 +32,8 @@ impl SyncWatermark {
     pub(super) fn create(store: &Path, number: u64) -> Result<Self, StorageError> {
         let path = store.join(Self::FILE);
         let file = with_path(&path, OpenOptions::new().write(true).create(true).truncate(false).open(&path))?;
-        with_path(&path, file.write_all_at(&Self::encode(number), 0))?;
+        // After an accepted loss the number falls, and a power cut must not bring the higher one back.
+        with_path(&path, file.write_all_at(&Self::encode(number), 0).and_then(|()| file.sync_data()))?;
         Ok(Self { file, noted: Mutex::new(number) })
     }
 
