@@ -121,7 +121,10 @@ impl Fleet {
         });
         node.peers.register(this.clone(), |this, caller, ConfirmCopy { until_layout }| async move {
             let holder = this.inner.node.replica.identity().store();
-            this.inner.survey.lock().copies.push(RegionalCopy { holder, source: caller.hello.store, until_layout });
+            let newest = this.inner.node.layout_manager.newest();
+            let mut survey = this.inner.survey.lock();
+            survey.copies.push(RegionalCopy { holder, source: caller.hello.store, until_layout });
+            newest.iter().for_each(|newest| survey.extend_copies(newest));
         });
         this
     }

@@ -15,9 +15,9 @@ use crate::platform::env::Bug;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::fleet::{FleetReply, QueryFleet};
 use crate::platform::transport::{CallError, Hello};
-use crate::protocol::ring::Member;
 use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, can_spare, has_majority};
 use crate::protocol::ring::fleet::{History, RegionalCopy};
+use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -50,6 +50,12 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    pub(super) fn extend_copies(&mut self, newest: &Layout) {
+        let all: Vec<_> =
+            self.reports.values().flat_map(|report| &report.copies).chain(&self.copies).copied().collect();
+        self.copies.iter_mut().for_each(|copy| copy.extend(newest, &all));
+    }
+
     /// Returns `None` while this member expects to join another history.
     pub(super) fn reports_for_removal(&self) -> Option<Reports> {
         self.outranked_since.is_none().then(|| self.reports.clone())
@@ -249,6 +255,7 @@ impl Fleet {
         survey
             .copies
             .retain(|copy| snapshot.chain.live().iter().any(|layout| layout.member_by_store(copy.source).is_some()));
+        survey.extend_copies(snapshot.newest());
         own.copies.clone_from(&survey.copies);
         survey.missing_since.retain(|store, _| own.missing.contains_key(store));
         survey.leaving.retain(|store| snapshot.newest().member_by_store(*store).is_some());

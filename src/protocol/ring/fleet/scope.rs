@@ -100,6 +100,20 @@ pub(crate) struct RegionalCopy {
     pub(crate) until_layout: Option<u64>,
 }
 
+impl RegionalCopy {
+    /// Extends the copy to later layouts once each member of its region has it or has stopped too. No later owner can then
+    /// get its data from a member that lacks the copy. `all` has the copies that any member has reported.
+    pub(crate) fn extend(&mut self, newest: &Layout, all: &[Self]) {
+        let has_stopped = |store| all.iter().any(|copy| copy.source == store);
+        let has_copy = |store| all.iter().any(|copy| copy.source == self.source && copy.holder == store);
+        let members = newest.members().iter().map(|member| member.store);
+        let mut in_region = members.filter(|store| newest.region_of(*store) == newest.region_of(self.source));
+        if self.until_layout == Some(newest.version()) && in_region.all(|store| has_stopped(store) || has_copy(store)) {
+            self.until_layout = None;
+        }
+    }
+}
+
 /// The facts that decide which writes a removal may lose.
 pub(super) struct Casualties<'a> {
     pub(super) view: ChainView<'a>,
@@ -140,12 +154,8 @@ impl Casualties<'_> {
         let regions = replicas_of(layout, partition, bucket).regions;
         let is_short = |RegionReplicaSet { owners, .. }: &RegionReplicaSet<'_>| {
             let is_usable = |copy: &&RegionalCopy| {
-                let has_copy = |owner| match copy.until_layout {
-                    None => true,
-                    Some(last) if layout.version() <= last => owner == copy.holder,
-                    // The source took no write in this layout, whose earlier data still counts in an older one.
-                    Some(_) => layout.version() > self.view.last_complete().version(),
-                };
+                let has_copy =
+                    |owner| copy.until_layout.is_none_or(|last| layout.version() <= last && owner == copy.holder);
                 owners.iter().any(|owner| self.survives(*owner) && has_copy(*owner))
             };
             let is_copied = |owner| self.copies.iter().filter(is_usable).any(|copy| copy.source == owner);
