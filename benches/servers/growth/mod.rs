@@ -21,13 +21,12 @@ use crate::Result;
 use crate::options::{Options, selected};
 use crate::report::{Report, number, version};
 use clients::{Clients, WRITES_PER_SECOND};
+use pauses::Load;
 use results::Results;
 use seed::PARTITIONS;
 use subject::{MEMORY_MIB, Subject};
 
 const MIN_KEYS: u64 = 10_000;
-/// The purge of release 0.5.0 is quadratic.
-const BASELINE_PURGE_LIMIT: Duration = Duration::from_secs(20);
 
 /// The measurements, in the order in which they run.
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
@@ -39,6 +38,8 @@ pub(crate) enum Part {
     Idle,
     Expiry,
     Gc,
+    /// The CPU time of scrub, compaction, a change of n and a purge, without clients
+    Cpu,
     Scrub,
     Compaction,
     Join,
@@ -136,8 +137,17 @@ impl Run<'_> {
             }
             Part::Expiry => subject.run_and_undo(async |subject| costs::expiry(subject, results).await).await,
             Part::Gc => subject.run_and_undo(async |subject| costs::gc(subject, results).await).await,
-            Part::Scrub => pauses::scrub(subject, results).await,
-            Part::Compaction => pauses::compaction(subject, results).await,
+            Part::Cpu => {
+                let quiet = async |subject: &mut Subject| {
+                    pauses::scrub(subject, Load::Quiet, results).await?;
+                    pauses::compaction(subject, Load::Quiet, results).await?;
+                    pauses::change_n(subject, Load::Quiet, results).await?;
+                    pauses::purge(subject, Load::Quiet, results).await
+                };
+                subject.run_and_undo(quiet).await
+            }
+            Part::Scrub => pauses::scrub(subject, Load::Writes, results).await,
+            Part::Compaction => pauses::compaction(subject, Load::Writes, results).await,
             Part::Join => {
                 subject.run_and_undo(async |subject| transfers::quiet_join(subject, results).await).await?;
                 subject.run_and_undo(async |subject| transfers::join(subject, results).await).await
@@ -145,11 +155,8 @@ impl Run<'_> {
             Part::Replacement => {
                 subject.run_and_undo(async |subject| transfers::replacement(subject, results).await).await
             }
-            Part::ChangeN => pauses::change_n(subject, results).await,
-            Part::Purge => {
-                let limit = if self.baseline.is_some() { BASELINE_PURGE_LIMIT } else { subject.limit() / 4 };
-                pauses::purge(subject, limit, results).await
-            }
+            Part::ChangeN => pauses::change_n(subject, Load::Writes, results).await,
+            Part::Purge => pauses::purge(subject, Load::Writes, results).await,
         }
     }
 }
