@@ -25,7 +25,8 @@ use super::releases::MemberReleases;
 use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{Replica, ReplicaError, remove_old_copies};
+use crate::dynamo::replica::{BucketFn, Replica, ReplicaError, remove_old_copies};
+use crate::platform::env::join::join_all;
 use crate::platform::env::{Bug, Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage};
@@ -51,6 +52,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retention time of the record of the last fetch from each peer.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// Number of new partitions whose GC state is reset at once.
+const CONCURRENT_PARTITIONS: usize = 128;
 
 /// This node's layout progress and the newest layout version it has accepted. Guarded by the progress lock,
 /// `Inner::progress`.
@@ -509,24 +512,7 @@ impl LayoutManager {
             inner.replica.close_rounds(chain.newest().version()).await?;
         }
         if !fresh.is_empty() {
-            inner.replica.renew_ownership_ids(fresh.iter().copied().collect()).await?;
-            let (previous, next) = (Arc::new(snapshot.clone()), Arc::new(chain.clone()));
-            for partition in &fresh {
-                let (previous, next, partition) = (Arc::clone(&previous), Arc::clone(&next), *partition);
-                let is_rolled_back = inner.replica.health().is_rolled_back(partition);
-                let filter = move |bucket: &Bucket| {
-                    is_newly_assigned(&previous, &next, partition, Some(bucket))
-                        && (is_rolled_back || !may_have_only_copy(next.newest(), bucket))
-                        && !majority_of_owners_removed(&previous, &next, partition, bucket)
-                };
-                remove_old_copies(&inner.replica, partition, Arc::new(filter)).await?;
-                if placements(snapshot.chain.live())
-                    .iter()
-                    .all(|bucket| snapshot.view().may_delete(partition, bucket.as_ref()))
-                {
-                    inner.replica.prepare_ownership(partition, chain.newest().version()).await?;
-                }
-            }
+            prepare_partitions(&inner.replica, snapshot, &chain, &fresh).await?;
         }
         // This also flushes the changes to all those partitions.
         inner.replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode())]).await?;
@@ -786,6 +772,38 @@ impl LayoutManager {
     pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
         (Bytes::from_static(SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
+}
+
+/// Gives the partitions that `chain` newly assigns to this node new ownership IDs, and removes their old copies and GC
+/// rounds. The caller must flush afterwards.
+async fn prepare_partitions(
+    replica: &Replica,
+    snapshot: &LayoutSnapshot,
+    chain: &Chain,
+    partitions: &BTreeSet<PartitionId>,
+) -> Result<(), ReplicaError> {
+    replica.renew_ownership_ids(partitions.iter().copied().collect()).await?;
+    let histories = Arc::new((snapshot.clone(), chain.clone()));
+    let with_filter = |&partition: &PartitionId| {
+        let histories = Arc::clone(&histories);
+        let is_rolled_back = replica.health().is_rolled_back(partition);
+        let is_old: BucketFn<bool> = Arc::new(move |bucket| {
+            let (previous, next) = &*histories;
+            is_newly_assigned(previous, next, partition, Some(bucket))
+                && (is_rolled_back || !may_have_only_copy(next.newest(), bucket))
+                && !majority_of_owners_removed(previous, next, partition, bucket)
+        });
+        (partition, is_old)
+    };
+    remove_old_copies(replica, partitions.iter().map(with_filter).collect()).await?;
+    let classes = placements(snapshot.chain.live());
+    let was_unowned = |at: &PartitionId| classes.iter().all(|bucket| snapshot.view().may_delete(*at, bucket.as_ref()));
+    let unowned: Vec<PartitionId> = partitions.iter().copied().filter(was_unowned).collect();
+    for chunk in unowned.chunks(CONCURRENT_PARTITIONS) {
+        let prepared = join_all(chunk.iter().map(|at| replica.prepare_ownership(*at, chain.newest().version())));
+        prepared.await.into_iter().collect::<Result<(), _>>()?;
+    }
+    Ok(())
 }
 
 /// Returns whether the cluster has completed a layout, unknown to this node, that waited for it to copy data.

@@ -24,7 +24,7 @@ use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Bucket, Digest, PartitionId};
 
-const STEP: DeleteStep = DeleteStep { limit: Limit::keys(1024), durability: Durability::Flush };
+const STEP: Limit = Limit::keys(1024);
 const PURGED_KEYS_PER_STEP: usize = 4096;
 /// Maximum buckets that one step of a search skips.
 const SEEKS_PER_STEP: usize = 64;
@@ -40,13 +40,6 @@ pub struct DigestPage {
     pub entries: Vec<(Bytes, Digest)>,
     /// Key to resume after, or `None` on the last page.
     pub next: Option<Bytes>,
-}
-
-/// The size and durability of one commit that deletes objects.
-#[derive(Clone, Copy)]
-pub(super) struct DeleteStep {
-    pub(super) limit: Limit,
-    pub(super) durability: Durability,
 }
 
 /// The position of a purge in a partition. The default is its start.
@@ -85,11 +78,10 @@ impl Deletion {
         storage: &dyn Storage,
         grid: Grid,
         span: &Span,
-        limit: Limit,
         indexes: &IndexSet,
     ) -> Result<Chunk<Vec<Self>>, StorageError> {
         let records =
-            span.read_indexed_records(storage, limit, &|stored, record| indexes.estimate_entries(stored, record))?;
+            span.read_indexed_records(storage, STEP, &|stored, record| indexes.estimate_entries(stored, record))?;
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
             let record = record.ok();
@@ -129,8 +121,7 @@ impl Replica {
             && let Some(after) = self.skip_to_bucket(partition, after, &filter).await?
         {
             let count;
-            (count, next) =
-                self.delete_chunk(Span::of(partition).after(&after), STEP, Arc::clone(&filter), |_| true).await?;
+            (count, next) = self.delete_chunk(Span::of(partition).after(&after), Arc::clone(&filter), |_| true).await?;
             deleted += count;
         }
         Ok(deleted)
@@ -169,23 +160,22 @@ impl Replica {
 
     /// Deletes those of a span's first objects that both filters select on the storage thread. Returns their number and
     /// the key to resume after.
-    pub(super) async fn delete_chunk(
+    async fn delete_chunk(
         &self,
         span: Span,
-        DeleteStep { limit, durability }: DeleteStep,
         buckets: BucketFn<bool>,
         objects: impl Fn(&Deletion) -> bool + Send + 'static,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let partition = span.partition;
         let grid = self.inner.grid;
         let indexes = self.inner.indexes.load_full();
-        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, limit, &indexes);
+        let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, &indexes);
         let step = self.scan_step(span, read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
             let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
             let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
-            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()), durability)?;
+            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()))?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, next))
         });
@@ -214,7 +204,7 @@ impl Replica {
                 object.indexed_digest.is_some_and(|digest| covered.get(&object.stored) == Some(&digest))
             };
             let count;
-            (count, next) = self.delete_chunk(span, STEP, Arc::clone(&buckets), is_unchanged).await?;
+            (count, next) = self.delete_chunk(span, Arc::clone(&buckets), is_unchanged).await?;
             deleted += count;
         }
         Ok(deleted)
@@ -258,7 +248,7 @@ impl Replica {
             if is_last {
                 changes.uncount_generations(&old);
             }
-            let deleted = shard.delete(partition, &[&items], changes, Durability::Flush)?;
+            let deleted = shard.delete(partition, &[&items], changes)?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, (!is_last).then(|| PurgeCursor(next.unwrap_or_default()))))
         });
@@ -334,14 +324,13 @@ fn shortly_before(key: &[u8]) -> Bytes {
 }
 
 impl Shard {
-    /// Deletes objects together with `changes`, which must have counted nothing yet, and returns their number. No
+    /// Durably deletes objects together with `changes`, which must have counted nothing yet, and returns their number. No
     /// other key may sort between those of one run.
     pub(super) fn delete(
         &self,
         partition: PartitionId,
         runs: &[&[Deletion]],
         mut changes: Changes<'_>,
-        durability: Durability,
     ) -> Result<u64, ReplicaError> {
         let all = || runs.iter().copied().flatten();
         if all().any(|object| object.counted.is_none()) {
@@ -369,7 +358,7 @@ impl Shard {
                 record.iter().for_each(|record| changes.batch.report_replaced_record(stored, record.len(), 0));
             }
         }
-        changes.commit(durability)?;
+        changes.commit(Durability::Flush)?;
         let keys = all().map(|object| &object.stored);
         let quarantined: Vec<Bytes> = keys.filter(|stored| self.health.is_quarantined(stored)).cloned().collect();
         if !quarantined.is_empty() {

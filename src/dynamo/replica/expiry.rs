@@ -209,7 +209,7 @@ impl Shard {
             changes.batch.put(Keyspace::Meta, key, value);
         }
         self.forget_requests(floor);
-        let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes, Durability::Flush)?;
+        let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes)?;
         if dropped > 0 {
             self.metrics.replica.expired.inc_by(dropped);
             self.identity.raise_gc_watermark(partition, floor);

@@ -11,8 +11,7 @@ use super::activity::Activity;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
 use super::queue_memory::QueueMemory;
-use super::secondary::{IndexSet, job_len};
-use super::shard::{BATCH, Op, Shard};
+use super::shard::{BATCH, Op, Prepared, Shard};
 use super::shared_commit::Committer;
 use crate::platform::env::rare_paths;
 
@@ -89,14 +88,12 @@ pub(super) fn run_on_thread(
         while !ops.is_empty() {
             let _running = activity.begin();
             let _job = is_job(&ops[0]).then(|| activity.time_job());
-            let batch = next_batch(&mut ops, &shard.indexes.load());
-            match (&committer, batch.first()) {
-                (Some(committer), Some(op)) if is_job(op) => committer.expect_nothing(),
-                (Some(committer), _) => committer.expect_batch(),
-                (None, _) => {}
+            match &committer {
+                Some(committer) if is_job(&ops[0]) => committer.expect_nothing(),
+                Some(committer) => committer.expect_batch(),
+                None => {}
             }
-            let bytes = batch.iter().map(Op::bytes).sum();
-            let prepared = shard.prepare(batch);
+            let (prepared, bytes) = prepare_next_batch(&mut shard, &mut ops);
             let (_, finished) = shard.commit(prepared);
             shard.measure_memory();
             memory.release(bytes);
@@ -129,9 +126,7 @@ pub(super) async fn run_inline(
             if !read_time.is_zero() {
                 shard.env.clock.sleep(read_time).await;
             }
-            let batch = next_batch(&mut ops, &shard.indexes.load());
-            let bytes = batch.iter().map(Op::bytes).sum();
-            let prepared = shard.prepare(batch);
+            let (prepared, bytes) = prepare_next_batch(&mut shard, &mut ops);
             if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
                 // Let other replicas see the dot while a crash could still lose it here.
                 shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
@@ -158,21 +153,15 @@ const fn is_job(op: &Op) -> bool {
     matches!(op, Op::Run(_) | Op::MergeMany { .. })
 }
 
-/// Splits off the next batch of operations. A job is always alone in its batch, so that it sees all earlier
-/// writes on disk and no pending write can restore data it deletes.
-fn next_batch(ops: &mut Vec<Op>, indexes: &IndexSet) -> Vec<Op> {
+/// Takes the next batch from `ops` and prepares it. Also returns the bytes of its operations.
+///
+/// A job is always alone in its batch, so that it sees all earlier writes on disk and no pending write can restore data it
+/// deletes.
+fn prepare_next_batch(shard: &mut Shard, ops: &mut Vec<Op>) -> (Prepared, usize) {
     let end = if ops.first().is_some_and(is_job) { 1 } else { ops.iter().position(is_job).unwrap_or(ops.len()) };
-    let rest = ops.split_off(job_len(&ops[..end], |op| estimate_entries(op, indexes)));
-    std::mem::replace(ops, rest)
-}
-
-fn estimate_entries(op: &Op, indexes: &IndexSet) -> usize {
-    match op {
-        Op::Merge { request, .. } => indexes.estimate_entries(&request.place.stored, &request.record),
-        Op::Vote { request, .. } => indexes.estimate_entries(&request.place.stored, &request.record),
-        Op::Mint { request, .. } | Op::AddToRegister { request, .. } => {
-            indexes.estimate_entries(&request.place.stored, request.write.payload.value.as_deref().unwrap_or_default())
-        }
-        Op::Read { .. } | Op::MergeMany { .. } | Op::Flush { .. } | Op::Hint(_) | Op::Run(_) | Op::Stop => 0,
-    }
+    let mut bytes = 0;
+    let mut rest = std::mem::take(ops).into_iter();
+    let prepared = shard.prepare(rest.by_ref().take(end).inspect(|op| bytes += op.bytes()));
+    *ops = rest.collect();
+    (prepared, bytes)
 }

@@ -39,7 +39,7 @@ use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::scan::{ChunkRead, Running};
-use super::secondary::SharedIndexes;
+use super::secondary::{ENTRIES_PER_JOB, IndexSet, SharedIndexes};
 use super::shared_commit::{CommitRole, Committer};
 use super::snapshot::Snapshotting;
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
@@ -158,6 +158,23 @@ pub(super) enum Op {
     Run(Box<dyn FnOnce(&Shard) + Send>),
     /// Stops the shard after the current batch.
     Stop,
+}
+
+impl Op {
+    /// Returns the storage key, if the operation writes a single object.
+    fn written_key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Merge { request, .. } => Some(&request.place.stored),
+            Self::Vote { request, .. } => Some(&request.place.stored),
+            Self::Mint { request, .. } | Self::AddToRegister { request, .. } => Some(&request.place.stored),
+            Self::Read { .. }
+            | Self::MergeMany { .. }
+            | Self::Flush { .. }
+            | Self::Hint(_)
+            | Self::Run(_)
+            | Self::Stop => None,
+        }
+    }
 }
 
 /// One key's state within a batch.
@@ -283,7 +300,7 @@ impl Shard {
     }
 
     /// Executes operations in memory and builds their batch. Immediately sends read results, errors and newly versioned
-    /// writes.
+    /// writes. Takes no further operation once the batch changes [`ENTRIES_PER_JOB`] entries of secondary indexes.
     pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
         let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
         let mut waiting = Vec::new();
@@ -297,7 +314,10 @@ impl Shard {
             flush |= needs_flush;
             waiting.push(waiter);
         };
+        let indexes = self.indexes.load();
+        let mut entries = 0;
         for op in ops {
+            let indexed_key = op.written_key().filter(|stored| indexes.covers(stored)).cloned();
             match op {
                 Op::Read { place, answer } => {
                     // The reader may have stopped waiting.
@@ -354,6 +374,12 @@ impl Shard {
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
+            }
+            if let Some(stored) = indexed_key {
+                entries += loaded.get(&stored).map_or(0, |entry| entry.estimate_entries(&stored, &indexes));
+            }
+            if entries >= ENTRIES_PER_JOB {
+                break;
             }
         }
         self.replies.send(versioned);
@@ -712,6 +738,12 @@ impl Loaded {
 
     pub(super) fn new_record(&self) -> Option<&(Bytes, Digest)> {
         self.dirty.as_ref()?.record.as_ref()
+    }
+
+    /// Estimates the entries of secondary indexes that the pending change removes and adds.
+    fn estimate_entries(&self, stored: &[u8], indexes: &IndexSet) -> usize {
+        let records = self.indexed.iter().chain(self.new_record().map(|(record, _)| record));
+        records.map(|record| indexes.estimate_entries(stored, record)).sum()
     }
 
     pub(super) fn is_dirty(&self) -> bool {

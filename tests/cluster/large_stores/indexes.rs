@@ -193,6 +193,12 @@ async fn large_arrays_are_indexed_and_removed_in_short_commits() {
     source.create_index().await;
     check(&source, "the build ends", ARRAYS).await;
 
+    source.fill("large", 100..100 + ARRAYS, array.clone()).await;
+    let delete = |key| merge(&source.node, "large", key, 1, tombstone());
+    futures_util::future::join_all((100..100 + ARRAYS).map(delete)).await;
+    source.remove_due_keys(ARRAYS).await;
+    check(&source, "the deletes end", ARRAYS).await;
+
     source.steer("expiry", WorkerCommand::Pause);
     let expired = Payload { expires_at: Some(LONG_AGO), ..array };
     let write = |key| merge(&source.node, "large", key, 0, expired.clone());

@@ -69,8 +69,8 @@ async fn old_copy_is_deleted_unread_and_the_new_one_is_ingested() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adopting_a_layout_needs_few_flushes_for_many_partitions() {
-    const PARTITIONS: u32 = 256;
+async fn adopting_a_layout_reads_few_keys_in_few_commits_for_many_partitions() {
+    const PARTITIONS: u32 = 1024;
     let _cpu = cpu::shared().await;
     let (owner, joiner) =
         owner_and_joiner(PARTITIONS, async |owner| owner.fill("large", 0..KEYS, value(10)).await).await;
@@ -80,7 +80,8 @@ async fn adopting_a_layout_needs_few_flushes_for_many_partitions() {
     let check_adoption = async {
         wait_for_leave(&owner).await;
         let counts = owner.store.take_counts();
-        assert!(counts.flushed_commits < u64::from(PARTITIONS) / 4, "{counts:?}");
+        assert!(counts.flushed_commits < 64 && counts.range_commits < 32, "{counts:?}");
+        assert!(counts.reads < PARTITIONS.into() && counts.single_deletes == 0, "{counts:?}");
         assert_eq!(owner.keys(), KEYS - moved);
         owner.steer("transfers", WorkerCommand::Resume);
     };

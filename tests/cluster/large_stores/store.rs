@@ -25,6 +25,8 @@ pub(super) struct Counts {
     pub(super) largest_commit: usize,
     pub(super) ingested_files: u64,
     pub(super) flushed_commits: u64,
+    /// Commits that delete ranges.
+    pub(super) range_commits: u64,
 }
 
 /// A step in the life of a table file.
@@ -149,6 +151,7 @@ impl Storage for Store {
         durability: Durability,
     ) -> Result<Committed, StorageError> {
         self.admit(&batch, durability)?;
+        self.counts.lock().unwrap().range_commits += 1;
         self.rocks.commit_with_range_deletes(ranges, batch, durability)
     }
 }
