@@ -90,7 +90,9 @@ pub mod indexes {
 /// Listing keys, and the elements of a Redis collection.
 pub mod listing {
     #[doc(inline)]
-    pub use crate::kv::{ElementPage, KeyPage, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan, ScanEntry};
+    pub use crate::kv::{
+        ElementPage, KeyPage, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan, ScanEntry, ScanPage,
+    };
 }
 
 /// Reading an embedded node's metrics and events, and testing an application against a region cut.

@@ -13,7 +13,7 @@ use super::failover::RATE_BACKOFF;
 use super::retry::is_rate_limited;
 use super::target::Route;
 use super::{Client, decode_json};
-use crate::kv::batch::{BatchItem, BatchKv, BatchResult, Operation, check_count};
+use crate::kv::batch::{BatchItem, BatchKv, BatchResult, Operation, check_count, run_in_order};
 use crate::kv::wire::ENVELOPE_TYPE;
 use crate::kv::wire::batch::{ResultDocument, Results};
 use crate::kv::wire::batch_item::ItemDocument;
@@ -39,18 +39,14 @@ struct Part {
     safe: bool,
 }
 
-fn failure(is_read: bool, error: &Error) -> BatchResult {
-    if is_read { BatchResult::Read(Err(error.clone())) } else { BatchResult::Wrote(Err(error.clone())) }
-}
-
 /// Returns the delay that a `max_rate` demands, if it has refused the operation.
 fn rate_delay(result: &BatchResult) -> Option<Duration> {
-    let (BatchResult::Read(Err(error)) | BatchResult::Wrote(Err(error))) = result else { return None };
+    let error = result.error()?;
     is_rate_limited(error).then(|| error.retry_after.unwrap_or_default())
 }
 
 impl Client {
-    /// Sends up to 100 operations (4 MiB), split by owner. Each node runs its part concurrently as in
+    /// Sends up to 100 operations (4 MiB), split by owner. Those on one object run in order, in separate requests, as in
     /// [`kv::batch::batch`](crate::kv::batch::batch). Results are in request order. The batch is not atomic.
     ///
     /// By default every write gets an idempotency key, so a part can be retried on another node. An operation that a
@@ -61,10 +57,10 @@ impl Client {
     /// Fails if every part is rejected or gets no response. The error's outcome then applies to every write. If only some
     /// parts fail, each of their operations has the part's error.
     pub async fn batch(&self, operations: Vec<Operation>) -> Result<Vec<BatchResult>, Error> {
-        self.send_items(operations.into_iter().map(BatchItem::from).collect()).await
+        run_in_order(operations, |items| self.send_items(items)).await
     }
 
-    /// Like [`Client::batch`], with fixed expiry times, conditions and patches.
+    /// Sends operations that may all run concurrently. They can have fixed expiry times, conditions and patches.
     pub(crate) async fn send_items(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         check_count(operations.len())?;
         let env = &self.inner.env;
@@ -83,7 +79,10 @@ impl Client {
             env.clock.sleep(delay).await;
             let items = repeated.iter().map(|at| operations[*at].clone().delayed_by(spent)).collect();
             let again = self.send_once(items).await.unwrap_or_else(|error| {
-                repeated.iter().map(|at| failure(matches!(operations[*at], BatchItem::Read(..)), &error)).collect()
+                repeated
+                    .iter()
+                    .map(|at| BatchResult::failure(matches!(operations[*at], BatchItem::Read(..)), &error))
+                    .collect()
             });
             repeated.into_iter().zip(again).for_each(|(at, result)| results[at] = result);
         }
@@ -105,7 +104,9 @@ impl Client {
         }
         let mut results = BTreeMap::new();
         for (part, response) in parts.iter().zip(responses) {
-            let failed = |error: Error| part.operations.iter().map(|(_, is_read)| failure(*is_read, &error)).collect();
+            let failed = |error: Error| {
+                part.operations.iter().map(|(_, is_read)| BatchResult::failure(*is_read, &error)).collect()
+            };
             results.extend(part.operations.iter().map(|(position, _)| *position).zip(response.unwrap_or_else(failed)));
         }
         Ok(results.into_values().collect())

@@ -36,9 +36,14 @@ impl Client {
         }
         if let Some(query) = &range.index {
             request.param("index", &query.name);
-            for (name, operands) in
-                [("eq", &query.eq[..]), ("from", query.from.as_slice()), ("below", query.below.as_slice())]
-            {
+            let begins_with = query.begins_with.clone().map(serde_json::Value::from);
+            for (name, operands) in [
+                ("eq", &query.eq[..]),
+                ("from", query.from.as_slice()),
+                ("below", query.below.as_slice()),
+                ("through", query.through.as_slice()),
+                ("begins_with", begins_with.as_slice()),
+            ] {
                 operands.iter().for_each(|operand| request.param(name, operand.to_string()));
             }
         }

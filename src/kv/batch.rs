@@ -1,15 +1,15 @@
 //! Batches: several operations run concurrently in one call, each with its own result.
 //!
-//! **Batches are not atomic.** Each operation succeeds or fails independently, and two
-//! operations on one object are concurrent, as if sent by different clients. [`batch`] works on any [`Kv`]; a
-//! [`Session`](super::Session) runs operations on the same object in order. `Client::batch` sends a whole batch in one
-//! HTTP request.
+//! **Batches are not atomic.** Each operation succeeds or fails independently. Operations on one object run in order, and
+//! after one with an unknown outcome the others fail without being sent. [`batch`] works on any [`Kv`], and `Client::batch`
+//! sends many operations in one HTTP request.
 //!
 //! A batch has at most [`MAX_BATCH_OPS`] operations. Four run at a time, since each may return a 4 MiB object. A node
 //! runs more of an HTTP batch while it has slots to spare and results are small, so that they share messages and commits.
 //! Once 8 MiB of values have been returned, further operations that return values are rejected and must be sent
 //! separately.
 
+mod order;
 mod window;
 
 use std::collections::VecDeque;
@@ -19,10 +19,12 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 
+pub(crate) use self::order::run_in_order;
 pub(crate) use self::window::BatchSlots;
 use self::window::Window;
 use super::{
-    Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
+    Error, ErrorCode, ErrorReason, Kv, Outcome, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions,
+    WriteRequest,
 };
 use crate::platform::env::{BoxFuture, Clock};
 use crate::platform::request::{RequestContext, Timeline};
@@ -61,7 +63,8 @@ impl Operation {
         }
     }
 
-    /// Returns the time limit, measured from the start of the batch.
+    /// Returns the time limit, measured from the start of the batch. A wait for earlier operations on the same object does
+    /// not count.
     #[must_use]
     pub const fn timeout(&self) -> Duration {
         match self {
@@ -141,9 +144,17 @@ pub enum BatchResult {
 }
 
 impl BatchResult {
+    pub(crate) fn failure(is_read: bool, error: &Error) -> Self {
+        if is_read { Self::Read(Err(error.clone())) } else { Self::Wrote(Err(error.clone())) }
+    }
+
+    pub(crate) const fn error(&self) -> Option<&Error> {
+        if let Self::Read(Err(error)) | Self::Wrote(Err(error)) = self { Some(error) } else { None }
+    }
+
     /// Returns whether the node has refused the operation because it runs too many.
     fn is_overload(&self) -> bool {
-        let (Self::Read(Err(error)) | Self::Wrote(Err(error))) = self else { return false };
+        let Some(error) = self.error() else { return false };
         error.code == ErrorCode::Overloaded && error.outcome == Outcome::NotApplied && error.reason().is_none()
     }
 
@@ -168,7 +179,7 @@ pub fn check_count(count: usize) -> Result<(), Error> {
     Err(Error::refused(ErrorCode::BadParameter, detail))
 }
 
-/// Runs operations concurrently and returns their results in the same order.
+/// Runs the operations on different objects concurrently, and returns their results in the same order.
 ///
 /// # Errors
 /// Fails without running anything if there are more than [`MAX_BATCH_OPS`] operations.
@@ -177,19 +188,20 @@ pub async fn batch<K: Kv + ?Sized>(
     clock: &dyn Clock,
     operations: Vec<Operation>,
 ) -> Result<Vec<BatchResult>, Error> {
-    run_items(kv, clock, operations.into_iter().map(BatchItem::from).collect()).await
+    run_in_order(operations, |items| run_items(kv, clock, items)).await
 }
 
-/// Like [`batch`], with fixed expiry times, conditions and patches.
+/// Runs all operations concurrently. They can have fixed expiry times, conditions and patches.
 pub(crate) async fn run_items<K: Kv + ?Sized>(
     kv: &K,
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
 ) -> Result<Vec<BatchResult>, Error> {
-    run_items_with(kv, clock, operations, &BatchSlots::new(0), &[], |_| {}).await
+    run_items_with(kv, clock, operations, &BatchSlots::new(0), &[], |_| true).await
 }
 
-/// Like [`run_items`], but lets `limit` change each result as soon as it arrives.
+/// Like [`run_items`], but lets `limit` change each result as soon as it arrives. It returns whether the response has
+/// room for more values.
 ///
 /// Each operation reports to the timeline at its position, if there is one.
 pub(crate) async fn run_items_with<K: Kv + ?Sized>(
@@ -198,7 +210,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     operations: Vec<BatchItem>,
     slots: &BatchSlots,
     timelines: &[Timeline],
-    mut limit: impl FnMut(&mut BatchResult),
+    mut limit: impl FnMut(&mut BatchResult) -> bool,
 ) -> Result<Vec<BatchResult>, Error> {
     check_count(operations.len())?;
     let began = clock.now();
@@ -207,6 +219,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     let mut window = Window::new(slots);
     let mut in_flight = FuturesUnordered::new();
     let mut read = 0;
+    let mut is_full = false;
     loop {
         while let Some(&at) = waiting.front()
             && window.try_start(&operations[at])
@@ -214,7 +227,6 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             waiting.pop_front();
             let operation = &operations[at];
             let spent = clock.now().since(began);
-            let is_full = read >= MAX_RETURNED_BYTES;
             let was_wide = window.is_wide();
             let run = async move { (at, was_wide, run_operation(kv, operation, spent, is_full).await) };
             in_flight.push(match timelines.get(at).cloned() {
@@ -237,7 +249,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             result = BatchResult::Read(Err(too_many_bytes()));
         }
         read += result.bytes();
-        limit(&mut result);
+        is_full |= !limit(&mut result) || read >= MAX_RETURNED_BYTES;
         done[at] = Some(result);
     }
     Ok(done.into_iter().flatten().collect())
@@ -245,10 +257,11 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
 
 fn too_many_bytes() -> Error {
     let detail = format!(
-        "this batch has already returned {} MiB of values; send this operation separately",
+        "this batch has already returned {} MiB of values, or all that the node has memory for; send this operation \
+         separately",
         MAX_RETURNED_BYTES >> 20
     );
-    Error::refused(ErrorCode::Overloaded, detail)
+    Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::BatchFull)
 }
 
 async fn run_operation<K: Kv + ?Sized>(kv: &K, item: &BatchItem, spent: Duration, full: bool) -> BatchResult {
@@ -256,7 +269,7 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: &BatchItem, spent: Duration
     let late = |code| Error::refused(code, "the batch timed out before this operation started; it was not applied");
     match item {
         BatchItem::Read(..) if full => BatchResult::Read(Err(too_many_bytes())),
-        BatchItem::Write(request) if full && request.options.return_body => BatchResult::Wrote(Err(too_many_bytes())),
+        BatchItem::Write(_) if full && item.returns_value() => BatchResult::Wrote(Err(too_many_bytes())),
         BatchItem::Read(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
         BatchItem::Write(_) if left.is_zero() => BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout))),
         BatchItem::Read(id, options) => {
@@ -300,7 +313,7 @@ mod tests {
 
     async fn run_in<K: Kv>(kv: &K, slots: &BatchSlots, operations: Vec<Operation>) -> Vec<BatchResult> {
         let items = operations.into_iter().map(BatchItem::from).collect();
-        run_items_with(kv, &*Env::real().clock, items, slots, &[], |_| {}).await.unwrap()
+        run_items_with(kv, &*Env::real().clock, items, slots, &[], |_| true).await.unwrap()
     }
 
     #[tokio::test]
@@ -380,6 +393,21 @@ mod tests {
         fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
             self.kv.list(bucket, options)
         }
+    }
+
+    #[tokio::test]
+    async fn delete_follows_a_slower_put_unless_its_outcome_is_unknown() {
+        let kv = Slow::default();
+        let clock = Env::real().clock;
+        let operations =
+            || vec![put("a", "1"), Operation::Delete(id("a"), WriteOptions::default()), get("a"), get("b")];
+        let done = batch(&kv, &*clock, operations()).await.unwrap();
+        assert!(matches!(&done[2], BatchResult::Read(Ok(read)) if read.siblings.is_empty()), "{done:?}");
+
+        kv.kv.fail_next_after_applying(write_timeout());
+        let done = batch(&kv.kv, &*clock, operations()).await.unwrap();
+        let outcomes: Vec<_> = done.iter().map(|result| result.error().map(|error| error.outcome)).collect();
+        assert_eq!(outcomes, [Some(Outcome::Unknown), Some(Outcome::NotApplied), Some(Outcome::NotApplied), None]);
     }
 
     #[tokio::test]

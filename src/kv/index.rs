@@ -6,9 +6,11 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, IndexQuery, Kv, ListCursor, ListOptions, ListRange, RangeKey};
+use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, ListRange, RangeKey};
 use crate::platform::env::BoxFuture;
-use crate::protocol::index::{IndexError, IndexScope, IndexSpec, MAX_ENTRY_BYTES, QueryBounds, check_name};
+use crate::protocol::index::{
+    IndexError, IndexScope, IndexSpec, IndexVersion, MAX_ENTRY_BYTES, QueryBounds, Row, check_name,
+};
 use crate::protocol::ring::Index;
 use crate::protocol::types::Bucket;
 
@@ -46,6 +48,14 @@ pub struct IndexStatus {
     pub ready: bool,
     /// The progress on each member.
     pub members: Vec<IndexProgress>,
+    /// The version of the index's rules. It is 1 if a member ran release 0.6.0 at its creation, and otherwise 2. In version
+    /// 1, only the first field may be an array.
+    #[serde(default = "first_version")]
+    pub version: u32,
+}
+
+const fn first_version() -> u32 {
+    IndexVersion::V1 as u32
 }
 
 /// The progress of an index on one member.
@@ -58,8 +68,17 @@ pub struct IndexProgress {
     pub state: BuildState,
     /// The share of partitions that the build has passed, from 0 to 100.
     pub percent: u32,
-    /// Values that were not JSON or lacked a field, among those that the member has built or written since it started.
+    /// The member's values that have no row, because they are not JSON, lack a field or have two arrays among the fields.
     pub not_indexed: u64,
+    /// The member's values of which only the first 1,000 array elements are indexed.
+    #[serde(default)]
+    pub truncated: u64,
+    /// The size of the member's entries, before compression.
+    #[serde(default)]
+    pub bytes: u64,
+    /// Whether `not_indexed`, `truncated` and `bytes` cover all the member's values.
+    #[serde(default)]
+    pub counted: bool,
 }
 
 /// The state of an index on one member.
@@ -120,11 +139,8 @@ impl<'a> PageQuery<'a> {
         if !range.start.is_empty() || range.end.is_some() {
             return Err(IndexError::KeyBounds.into());
         }
-        let bounds = QueryBounds::new(&index.spec, delimiter, query, &options.prefix, range.reverse)?;
-        let ListRange { start, end, .. } = &bounds.entries;
-        let end = end.as_deref().unwrap_or_default();
-        let cursor_scope =
-            [&index.id.0.to_be_bytes()[..], &[range.reverse.into()], start, end, &options.prefix].concat();
+        let bounds = QueryBounds::new(&index.spec, index.version, delimiter, query, &options.prefix, range.reverse)?;
+        let cursor_scope = [&index.id.0.to_be_bytes()[..], &bounds.identity].concat();
         let entry = options.cursor.as_ref().map(|cursor| cursor.open(&index.bucket, &cursor_scope, MAX_ENTRY_BYTES));
         let entry = entry.transpose().map_err(|_| {
             let detail = "this cursor is invalid, is from another query, or predates a purge or a drop of the index; \
@@ -139,15 +155,20 @@ impl<'a> PageQuery<'a> {
         ListCursor::after(&self.index.bucket, &self.cursor_scope, &self.bounds.entries.key_at(position))
     }
 
-    /// Returns the row at `position`, if one of the key's values matches there.
-    pub(crate) fn row_at(&self, position: &Bytes, mut key: RangeKey) -> Option<RangeKey> {
-        let mut values = key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
-        let term = values.find_map(|value| self.bounds.match_at(position, &value.bytes, value.content_type.as_deref()));
-        key.term = Some(term?);
-        if !self.returns_values {
-            key.view.values = None;
-            key.context = None;
+    /// Returns the rows of a key's values that match and follow the cursor, with their positions. They may repeat.
+    pub(crate) fn rows_of(&self, key: &RangeKey) -> Vec<(Bytes, Row)> {
+        let values = key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+        let name = key.view.key.as_bytes();
+        let rows = values.flat_map(|value| self.bounds.matches(name, &value.bytes, value.content_type.as_deref()));
+        rows.filter(|(position, _)| *position > self.after).collect()
+    }
+
+    /// Returns one of a key's rows as the client gets it.
+    pub(crate) fn to_result(&self, key: &RangeKey, row: &Row) -> RangeKey {
+        let term = Some(row.to_json());
+        if self.returns_values {
+            return RangeKey { term, ..key.clone() };
         }
-        Some(key)
+        RangeKey { view: KeyView { key: key.view.key.clone(), values: None, ..key.view }, context: None, term }
     }
 }

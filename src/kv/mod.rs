@@ -72,7 +72,7 @@ pub use elements::ElementPage;
 pub use error::{Error, ErrorCode, ReplicaReport};
 pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
-pub use handle::{Scan, ScanEntry};
+pub use handle::{Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{

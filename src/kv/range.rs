@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
-use crate::protocol::types::{Bucket, ListRange};
+use crate::protocol::types::{Bucket, ListRange, PageSize};
 
 /// A page of up to this many keys of one group or index ends at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
 const FEW_KEYS: usize = 100;
@@ -50,7 +50,7 @@ pub struct RangePage {
 
 impl RangePage {
     /// Fails if the page omits a partition.
-    pub(super) fn without_gaps(self, bucket: &Bucket) -> Result<Self, Error> {
+    pub(crate) fn without_gaps(self, bucket: &Bucket) -> Result<Self, Error> {
         let Some(gap) = self.gaps.first() else { return Ok(self) };
         let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
         Err(Error { replicas: gap.replicas.clone().into(), ..Error::refused(ErrorCode::QuorumUnavailable, detail) })
@@ -99,7 +99,8 @@ impl ListRange {
     }
 
     pub(crate) fn has_small_pages(&self, options: &ListOptions, group_by: Option<char>) -> bool {
-        options.limit <= FEW_KEYS && (self.index.is_some() || self.is_in_one_group(options, group_by))
+        self.page_size == PageSize::Small
+            || options.limit <= FEW_KEYS && (self.index.is_some() || self.is_in_one_group(options, group_by))
     }
 
     /// Validates a request, and returns the position after which its page starts.

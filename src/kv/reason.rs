@@ -69,6 +69,8 @@ pub enum ErrorReason {
     DataLost,
     /// The node already has these bucket settings, but reaches no majority to confirm that they are current (503).
     UnconfirmedRepeat,
+    /// The response to a batch has no room for this operation's values (503). Send the operation in another request.
+    BatchFull,
 }
 
 impl ErrorReason {

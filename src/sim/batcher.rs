@@ -67,7 +67,7 @@ impl Batcher {
         self.clock.sleep(GATHERING_TIME).await;
         let (items, senders): (Vec<_>, Vec<_>) = self.waiting.lock().drain(..).unzip();
         self.largest_batch.fetch_max(items.len(), Ordering::Relaxed);
-        let results = run_items_with(&*kv, &*self.clock, items, &self.slots, &[], |_| {}).await?;
+        let results = run_items_with(&*kv, &*self.clock, items, &self.slots, &[], |_| true).await?;
         assert_eq!(results.len(), senders.len(), "each item has one result");
         senders.into_iter().zip(results).for_each(|(sender, result)| drop(sender.send(result)));
         receiver.await.map_err(|_| Error::new(ErrorCode::Unreachable, Outcome::Unknown, "the batch was abandoned"))

@@ -44,10 +44,12 @@ fn indexes_are_created_queried_exported_and_dropped() {
     let (_node, port) = single_node();
     create_orders(port);
     check_output(port);
+    check_pages(port);
     check_operands(port);
     check_errors(port);
     check_numbers(port);
     check_exports(port);
+    check_range_deletes(port);
     run(0, port, "index drop orders by-status");
     run(0, port, "index drop orders by-total");
     run(3, port, "keys orders --index by-status");
@@ -58,13 +60,30 @@ fn indexes_are_created_queried_exported_and_dropped() {
 fn check_output(port: u16) {
     for (line, expected) in [
         ("index list orders", "by-status bucket yes 1/1 /status /total by-total group yes 1/1 /total"),
-        ("index show orders by-status", "NOT INDEXED n1 built 100% 1"),
+        ("index show orders by-status", "NOT INDEXED TRUNCATED SIZE n1 built 100% 1 0"),
+        ("keys orders --index by-status --eq 5", r#"write --eq '"5"'"#),
         ("bucket show orders", "indexes by-status by-total"),
         ("keys orders --index by-status --eq 007 -o table --values", r#"TERM VALUE b/4 1 ["007",null] {"id""#),
         ("keys orders --index by-status --eq 007 -o json", r#""term":["007",null]"#),
     ] {
         assert_mentions(&run(0, port, line), expected);
     }
+}
+
+fn check_pages(port: u16) {
+    let query = "keys orders --index by-status --eq open --limit 2";
+    let first = run(0, port, &format!("{query} --cursor"));
+    let last = run(0, port, &format!("{query} {}", stderr(&first).trim().strip_prefix("next page: ").unwrap()));
+    assert_eq!(stdout(&first) + &stdout(&last) + &stderr(&last), OPEN_ORDERS);
+}
+
+fn check_range_deletes(port: u16) {
+    for bounds in ["--start a/2 --end=", "--start= --end b", "--prefix= --end b", "--start b --end a", "a/1 --end b"] {
+        run(2, port, &format!("delete orders {bounds} --yes"));
+    }
+    assert_eq!(stdout(&run(0, port, "delete orders --prefix b/ --start b/4 --dry-run")), "b/4\nb/5\n");
+    run(0, port, "delete orders --start a/2 --end b/5 --yes");
+    assert_eq!(stdout(&run(0, port, "keys orders --end c")), "a/1\nb/5\n");
 }
 
 fn check_operands(port: u16) {
@@ -74,6 +93,8 @@ fn check_operands(port: u16) {
         ("--eq open --from -3 --below 100", "a/2 b/3"),
         ("--eq open --below -1e-3", "a/2"),
         ("--eq open --eq -2.5", "a/2"),
+        ("--eq open --through 20", "a/2 b/3"),
+        ("--begins-with 0", "b/4"),
         ("--eq open --count", "3"),
         ("--eq 007 --eq null", "b/4"),
         ("--eq \"5\"", "b/5"),
@@ -173,6 +194,5 @@ async fn backups_and_snapshots_restore_indexes() {
     node.start();
     node.wait_until_ready().await;
     assert_has_indexes(port, "orders");
-    // Only a build can have counted the value that is not JSON.
     assert_eq!(json(&run(0, port, "index show orders by-status -o json"))["members"][0]["not_indexed"], 1);
 }

@@ -46,6 +46,8 @@ mod mergeable;
 mod operations;
 #[cfg(feature = "backup")]
 mod partial_faults;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod queries;
 #[cfg(feature = "redis")]
 mod redis_listener;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

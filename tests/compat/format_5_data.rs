@@ -88,4 +88,11 @@ pub(crate) async fn assert_indexes(servers: &[Server]) {
         assert_query(reader, &format!("index=by-tag&eq=%22via{index}%22"), |_| true).await;
         assert_query(reader, "index=by-tag&eq=%22first%22", |_| false).await;
     }
+    // An index of version 2 would give this value a row.
+    let later_array = json!({"tags": "later", "rank": [1]}).to_string();
+    send(request(running[0], Method::PUT, &format!("films/{}?timeout=10s", key(0))).body(later_array)).await;
+    for server in &running {
+        assert_query(server, "index=by-tag&eq=%22later%22", |_| false).await;
+    }
+    write_values(running[0], "last").await;
 }

@@ -67,6 +67,16 @@ async fn check_queries(kv: &Arc<dyn Kv>, bucket: &str) {
     assert_eq!(paged(&**kv, bucket, range(all())).await, ["d", "b", "a", "c", "b"], "{bucket}");
     assert_eq!(paged(&**kv, bucket, range(all().equal_to("x").at_least(10).below(1e21)).reversed()).await, ["c", "a"]);
     assert_eq!(paged(&**kv, bucket, range(all().equal_to("x").equal_to(u64::MAX))).await, ["c"]);
+    assert_eq!(paged(&**kv, bucket, range(all().equal_to("x").at_most(10))).await, ["b", "a"]);
+    assert_eq!(paged(&**kv, bucket, range(all().begins_with("a b+"))).await, ["d"]);
+    for scan in [&(|| handle.query(all())) as &dyn Fn() -> _, &|| handle.scan("").reverse()] {
+        assert_eq!(scan().count().await.unwrap(), 5);
+        let first = scan().page(3).await.unwrap();
+        let last = scan().resume(first.cursor).page_of_keys(3).await.unwrap();
+        let keys: Vec<_> = first.items.into_iter().map(|entry| entry.key).chain(last.items).collect();
+        assert_eq!((keys, last.cursor), (scan().keys().await.unwrap(), None));
+        assert_fails(scan().page(0).await, ErrorCode::BadParameter, "at least 1");
+    }
 
     let wrapped = NearCache::new(Arc::clone(kv), 1 << 20, TIMEOUT).open_bucket(bucket).unwrap();
     let wrapped = wrapped.timeout(TIMEOUT).session().json::<Value>();
@@ -135,7 +145,11 @@ async fn check_routes(cluster: &Cluster) {
         ("below=1", "below needs the parameter index"),
         ("index=", "invalid index name"),
         ("index=i&eq=open", "double quotes"),
-        ("index=i&eq=%22a+b%22", "a + in eq"),
+        ("index=i&prefix=a+b", "a + in prefix"),
+        ("index=i&begins_with=1", "must be a string"),
+        ("index=i&below=1&through=1", "give only one"),
+        ("through=1", "through needs the parameter index"),
+        ("count=1&values=1", "a count has no values"),
         ("index=i&eq=%22%FF%22", "eq is not UTF-8"),
         ("index=i&from=1&from=2", "given twice"),
     ] {

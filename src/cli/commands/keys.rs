@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::wire::KeyDocument;
 use crate::kv::wire::range::RangeKeyDocument;
-use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, ListRange, MAX_PAGE_KEYS, RangeKey};
+use crate::kv::{GapsSeen, KeyGap, KeyView, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangeKey};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::escape;
 
@@ -38,7 +38,8 @@ Examples:
   quorate keys carts --values -o json                     each key with its siblings' values
   quorate keys carts -r quorum                            merge the keys of a quorum of replicas
   quorate keys orders --index by-status --eq open --reverse --limit 20
-  quorate keys orders --index by-total --from 100 --below 200";
+  quorate keys orders --index by-total --from 100 --below 200
+  quorate keys films --index by-title --begins-with Star --limit 20 --cursor";
 
 /// Maximum number of keys requested per page.
 const PAGE_SIZE: usize = 1000;
@@ -66,6 +67,9 @@ pub(super) struct KeysArgs {
     /// Maximum number of keys. Default: all.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    /// Print one page of --limit keys, and then the next page's cursor on stderr. Without a value, starts at the first page.
+    #[arg(long, value_name = "CURSOR", requires_all = ["bucket", "limit"], num_args = 0..=1, default_missing_value = "")]
+    cursor: Option<String>,
     /// Include the values: shortened on a terminal, otherwise whole, with control characters escaped.
     #[arg(long)]
     values: bool,
@@ -100,10 +104,12 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         prefix: format!("{prefix}{}", args.prefix).into(),
         limit: page_of(left),
         values: args.values,
+        cursor: args.cursor.clone().filter(|cursor| !cursor.is_empty()).map(ListCursor),
         // A page takes longer than a single-key read, so allow at least the default list timeout.
         timeout: args.reach.timeout.max(ListOptions::default().timeout),
         ..ListOptions::default()
     };
+    let is_first_page = options.cursor.is_none();
     let mut gaps = GapsSeen::default();
     while left > 0 {
         let page = client.fetch_page(&bucket, &range, &options, args.r).await;
@@ -122,6 +128,13 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         }
     }
     if gaps.count() == 0 {
+        if let Some(ListCursor(next)) = options.cursor.filter(|_| args.cursor.is_some()) {
+            // A script reads this line, so it must not wrap.
+            eprintln!("next page: --cursor={}", escape::field(&next));
+        }
+        if let Some(hint) = args.query.hint_at_strings().filter(|_| count == 0 && is_first_page) {
+            note(&format!("note: {hint}"));
+        }
         // An incomplete count is not printed, because it would look like a complete one.
         return match args.reach.output {
             _ if !args.count => Ok(()),
@@ -134,7 +147,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then retry"))
 }
 
-/// Prints the name of each bucket that has settings or data.
+/// Prints the name of each bucket that has settings, indexes or data.
 async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<(), Failure> {
     let list = client.all_buckets(connection.timeout.max(ListOptions::default().timeout)).await;
     let list = list.map_err(|error| Failure::from_read_error(&error))?;

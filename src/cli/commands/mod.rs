@@ -8,7 +8,7 @@ mod bucket;
 mod cert;
 mod compact;
 mod config;
-mod delete_prefix;
+mod delete_range;
 mod demo;
 mod dev;
 mod doctor;
@@ -385,14 +385,15 @@ Examples:
   quorate get greetings world --latest                    only the newest sibling";
 
 const DELETE: &str = "\
-With --prefix, the command counts the keys, asks for confirmation and deletes them one by one. It is not atomic: after
-an error, run it again.
+With --prefix, --start or --end, the command counts the keys, asks for confirmation and deletes them one by one. It is
+not atomic: after an error, run it again.
 
 Examples:
   quorate delete greetings world
   quorate delete greetings world -w all
   quorate delete greetings world --context CONTEXT        delete only the versions CONTEXT covers
   quorate delete carts --prefix JP/ --dry-run             list the keys that would be deleted
+  quorate delete carts --start DE --end FR --dry-run      from DE up to, but not including, FR
   quorate rm carts --prefix JP/ --yes";
 
 const VERSION: &str = "\

@@ -9,7 +9,7 @@ use comfy_table::Cell;
 use serde_json::json;
 
 use super::atomic::{write_failure, write_if};
-use super::delete_prefix::delete_prefix;
+use super::delete_range::delete_range;
 use crate::cli::support::args::{ConnectionArgs, DeleteArgs, Format, GetArgs, PutArgs, WhereArgs, WriteArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::{Levels, overwrites_without_context};
@@ -43,8 +43,8 @@ pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn delete(args: DeleteArgs) -> Result<(), Failure> {
-    if let Some(prefix) = &args.prefix {
-        return delete_prefix(&args, prefix).await;
+    if args.prefix.is_some() || args.start.is_some() || args.end.is_some() {
+        return delete_range(&args).await;
     }
     write(object_id(&args.object)?, None, Lifetime::Unsaid, &args.write, &args.reach).await
 }

@@ -210,16 +210,23 @@ pub(crate) struct PutArgs {
 }
 
 #[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("range").multiple(true).conflicts_with_all(["key", "context", "explain", "if_absent", "if_match"]))]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     /// Delete every key with this prefix, and all its siblings.
-    #[arg(long, conflicts_with_all = ["key", "context", "explain", "if_absent", "if_match"])]
+    #[arg(long, group = "range")]
     pub(crate) prefix: Option<String>,
-    /// With --prefix, list the keys and delete nothing.
-    #[arg(long, requires = "prefix", conflicts_with = "key")]
+    /// Delete this key and those above it, up to --end.
+    #[arg(long, value_name = "KEY", group = "range")]
+    pub(crate) start: Option<String>,
+    /// Delete the keys below this one, from --start.
+    #[arg(long, value_name = "KEY", group = "range")]
+    pub(crate) end: Option<String>,
+    /// With a prefix or range, list the keys and delete nothing.
+    #[arg(long, requires = "range", conflicts_with = "key")]
     pub(crate) dry_run: bool,
-    /// With --prefix, skip the confirmation prompt.
+    /// With a prefix or range, skip the confirmation prompt.
     #[arg(long)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -33,6 +33,10 @@ impl MemberReleases {
         reported.clone()
     }
 
+    pub(crate) fn has_reported(&self, store: StoreId) -> bool {
+        self.0.lock().contains_key(&store)
+    }
+
     /// Returns the release that a member of `layout` runs at least, if it is known.
     pub(crate) fn of(&self, layout: &Layout, store: StoreId) -> Option<Release> {
         self.0.lock().get(&store).copied().max(layout.lowest_release())
@@ -52,7 +56,7 @@ pub(crate) fn prepare_layout(
         None => joiners.release_of(store),
     };
     let lowest = next.members().iter().map(|member| release_of(member.store)).min().flatten();
-    // No later release has changed the format, so recording one would only rule out a downgrade.
+    // A join needs no later release, so recording one would only rule out a downgrade.
     let lowest = lowest.min(Some(Release::TRAILERS));
     let is_recorded = !manager.inner.env.buggify.injects(Bug::JoinersVote);
     trailer::prepare(snapshot.view(), next, lowest.filter(|_| is_recorded))

@@ -1,4 +1,4 @@
-//! The worker that builds the layout's secondary indexes on this node, and deletes the entries of dropped ones.
+//! The worker that builds the layout's secondary indexes on this node, and deletes the entries that they no longer need.
 //!
 //! It needs no other node. The indexes take turns, so that a small one does not wait for a large or failing one.
 
@@ -9,7 +9,7 @@ use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::replica::{IndexPhase, LocalIndexes, ReplicaError};
 
-/// Delay after a failure, and between checks for an index that the replica wants rebuilt.
+/// Delay after a failure, and between checks for expired values and for an index that the replica wants rebuilt.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
@@ -47,7 +47,7 @@ async fn work(context: &NodeContext, worker: &Worker) -> Result<(), ReplicaError
     while let Some(layout) = layout_manager.newest() {
         replica.retry_if_overloaded(|| indexes.follow(&layout)).await?;
         let mut due = indexes.all();
-        due.retain(|index| index.has_work());
+        due.retain(|index| indexes.has_work(index));
         let passed = due.iter().filter_map(|index| match index.phase() {
             IndexPhase::Building(cursor) => Some(u64::from(cursor.partition)),
             IndexPhase::Built | IndexPhase::Dropped => None,

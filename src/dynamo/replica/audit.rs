@@ -10,6 +10,7 @@ use super::census::{ROWS, audit_rows};
 use super::class::{bucket_prefix_of, load_classes};
 use super::index::{index_digest, is_entry_of};
 use super::place::{Place, leaf_key, name_of};
+use super::secondary::audit_indexes;
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
@@ -24,7 +25,7 @@ pub struct Audit {
     pub wrong: Vec<String>,
 }
 
-/// Reads the whole store and checks the index, Merkle leaves and census against the records.
+/// Reads the whole store and checks the index, Merkle leaves, census and secondary indexes against the records.
 pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     let mut audit = Audit::default();
     let classes = load_classes(storage)?;
@@ -67,5 +68,6 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     let missing = leaves.iter().filter(|(_, sum)| **sum != 0);
     audit.wrong.extend(missing.map(|(leaf, _)| format!("leaf {}: missing", leaf.escape_ascii())));
     audit.wrong.extend(audit_rows(storage, &audit.records)?);
+    audit.wrong.extend(audit_indexes(storage, grid, &audit.records)?);
     Ok(audit)
 }

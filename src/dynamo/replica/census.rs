@@ -19,11 +19,12 @@ use tracing::{info, warn};
 pub(super) use self::check::audit_rows;
 use self::due::Due;
 pub(super) use self::due::{DueKey, DueKeys, Task, first_expiry_row, is_expiry_row};
+pub(super) use self::expired::ExpiryPosition;
 use self::expired::{Expired, Expiring};
 use self::rows::Table;
 pub(super) use self::rows::{LAST_RUN, ROWS, generation_prefix};
-pub(crate) use self::sizes::Size;
-use self::sizes::{BucketSizes, StoredBucket};
+use self::sizes::BucketSizes;
+pub(crate) use self::sizes::{Size, StoredBucket};
 use self::tombstones::{TombstoneCount, Tombstones};
 use super::Replica;
 use super::derived::Changes;
@@ -289,8 +290,10 @@ impl Replica {
         TombstoneCount { is_complete: count.is_complete && is_counted, ..count }
     }
 
-    /// Calls `visit` with the size of each bucket in a partition. Returns whether all its keys are counted.
+    /// Calls `visit` with the size of each bucket in a partition, and again with that of each of its secondary indexes.
+    /// Returns whether all keys are counted.
     pub(crate) fn visit_sizes(&self, partition: PartitionId, mut visit: impl FnMut(StoredBucket<'_>, Size)) -> bool {
+        self.inner.indexes.load().visit_sizes(partition, &mut visit);
         let Some(tally) = self.inner.census.tally(partition) else { return false };
         tally.sizes.without(&tally.expired).for_each(|(bucket, size)| visit(bucket, size));
         tally.counted_through.is_none()

@@ -338,7 +338,7 @@ impl Shard {
         }
         let indexes = self.indexes.load();
         for Deletion { stored, element, counted, record, .. } in all() {
-            indexes.update(self, stored, record.as_ref(), &Object::new(), &mut changes.batch);
+            indexes.update(&mut changes, partition, stored, record.as_ref(), &Object::new());
             changes.replace(partition, stored, counted.unwrap_or_default(), Contribution::default());
             match element {
                 Some(element) => changes.add_to_leaf(partition, stored, element.negated()),

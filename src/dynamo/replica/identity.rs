@@ -211,9 +211,11 @@ impl Identity {
         batch.put(Keyspace::Meta, STORE, store.as_bytes().to_vec());
         batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, BOOT, boot.to_be_bytes().to_vec());
-        // An earlier release changes the boot ID alone, which shows that the census is outdated.
-        if meta(census::LAST_RUN)?.is_some_and(|last| last[..] == last_boot.to_be_bytes()) {
-            batch.put(Keyspace::Meta, census::LAST_RUN, boot.to_be_bytes().to_vec());
+        // An earlier release changes the boot ID alone, which shows that the census or the index tallies are outdated.
+        for marker in [census::LAST_RUN, super::secondary::LAST_RUN] {
+            if meta(marker)?.is_some_and(|last| last[..] == last_boot.to_be_bytes()) {
+                batch.put(Keyspace::Meta, marker, boot.to_be_bytes().to_vec());
+            }
         }
         let runs = history.iter().flat_map(|(generation, boot)| [*generation, *boot]);
         batch.put(Keyspace::Meta, HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());

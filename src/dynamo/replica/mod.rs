@@ -257,7 +257,7 @@ impl Replica {
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let conflicts = ConflictLog::new(env.clock.now());
         let census = Arc::new(census::Census::open(&*storage, identity.boot(), options.partitions)?);
-        let indexes = Arc::new(arc_swap::ArcSwap::from_pointee(secondary::IndexSet::load(&*storage)?));
+        let indexes = Arc::new(arc_swap::ArcSwap::from_pointee(secondary::IndexSet::open(&*storage, identity.boot())?));
         let move_needed = Arc::<Notify>::default();
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();

@@ -86,6 +86,7 @@ fn delete_buckets(shard: &Shard, buckets: &[OldBucket]) -> Result<(), ReplicaErr
         shard.metrics.replica.forgotten.inc_by(shard.census.count_keys(keys));
         changes.uncount_generations(keys);
         changes.doubt_leaves(keys.partition, first);
+        indexes.uncount_bucket(keys.partition, first, &mut changes.batch);
     }
     changes.commit(Durability::Os)?;
     buckets.iter().for_each(|bucket| indexes.expect_surplus(&bucket.first));

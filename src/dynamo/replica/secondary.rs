@@ -1,37 +1,48 @@
 //! This store's secondary indexes, and the changes to their entries that go into the batch of each record.
 //!
-//! **A built index may have surplus entries, but lacks none.** Writes maintain an index from before its build begins, and
-//! its state loads before the first write after a restart. `upkeep` builds, scrubs and removes entries, and `query` reads
-//! them.
+//! **A built index may have surplus entries, but lacks none of a live value.** Writes maintain an index from before its build
+//! begins, and its state loads before the first write after a restart. `upkeep` builds and removes an index, `expiry` and
+//! `scrub` delete surplus entries, `tally` counts entries, and `query` reads them.
 //!
 //! Both kinds of row are in [`Keyspace::Meta`]: [`STATES`] | index ID has an [`IndexState`] as JSON, and [`INDEX_ENTRIES`] |
 //! index ID | entry is empty.
 
+mod check;
+mod expiry;
 mod query;
+mod scrub;
+mod tally;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::check::audit_indexes;
+pub(super) use self::tally::LAST_RUN;
+use self::tally::{TALLIES, Tallies, Tally, Totals};
+use super::census::{ExpiryPosition, Size, StoredBucket};
+use super::class::bucket_prefix;
+use super::derived::Changes;
 use super::place::{bucket_name_of, generation_and_key_of};
-use super::scan::end_of;
+use super::scan::{Span, end_of};
 use super::shard::Shard;
 use super::{Place, Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, INDEX_ENTRIES, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
-use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, MAX_ELEMENTS, Skipped};
+use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, IndexVersion, MAX_ELEMENTS, Skipped};
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{Grid, Layout};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 
 const STATES: &[u8] = b"index/";
+/// The bytes of a row before its entry.
+const ROW_PREFIX_LEN: usize = INDEX_ENTRIES.len() + size_of::<IndexId>();
 /// The estimated number of entries at which a job or batch of a storage thread ends.
 pub(super) const ENTRIES_PER_JOB: usize = 8192;
 
@@ -84,6 +95,19 @@ struct IndexState {
     generation: u64,
     spec: IndexSpec,
     phase: IndexPhase,
+    #[serde(default)]
+    version: IndexVersion,
+    /// The number of times that the build has started.
+    #[serde(default)]
+    build: u64,
+}
+
+/// The part of an index that derives from one object.
+#[derive(Default)]
+struct Indexed {
+    entries: BTreeSet<Vec<u8>>,
+    totals: Totals,
+    skipped_elements: u64,
 }
 
 pub(crate) struct LocalIndex {
@@ -97,17 +121,18 @@ pub(crate) struct LocalIndex {
     committing: Mutex<()>,
     /// The position of a running search for surplus entries. After a restart, scrub finds the rest.
     surplus_cursor: Mutex<Option<Bytes>>,
-    pub(crate) skipped_values: AtomicU64,
+    tallies: Mutex<Tallies>,
 }
 
 impl LocalIndex {
-    fn new(id: IndexId, bucket: Bucket, generation: u64, spec: IndexSpec, phase: IndexPhase) -> Arc<Self> {
+    fn new(bucket: Bucket, state: IndexState) -> Arc<Self> {
+        let IndexState { id, generation, spec, phase, version, build, .. } = state;
         Arc::new(Self {
-            codec: EntryCodec::new(&spec, Delimiter::of(generation).map(Delimiter::byte)),
+            codec: EntryCodec::new(&spec, version, Delimiter::of(generation).map(Delimiter::byte)),
             phase: Mutex::new(phase),
             committing: Mutex::default(),
             surplus_cursor: Mutex::default(),
-            skipped_values: AtomicU64::new(0),
+            tallies: Mutex::new(Tallies::new(id, build)),
             id,
             bucket,
             generation,
@@ -116,33 +141,58 @@ impl LocalIndex {
     }
 
     fn decode(state: &[u8]) -> Option<Arc<Self>> {
-        let IndexState { id, bucket, generation, spec, phase } = serde_json::from_slice(state).ok()?;
-        Some(Self::new(id, Bucket::new(&bucket).ok()?, generation, spec, phase))
+        let state: IndexState = serde_json::from_slice(state).ok()?;
+        Some(Self::new(Bucket::new(&state.bucket).ok()?, state))
     }
 
     pub(crate) fn phase(&self) -> IndexPhase {
         self.phase.lock().clone()
     }
 
-    /// Returns whether the index worker has a step to run.
-    pub(crate) fn has_work(&self) -> bool {
-        self.phase() != IndexPhase::Built || self.surplus_cursor.lock().is_some()
+    /// Returns the totals of the keys that this store has counted.
+    pub(crate) fn totals(&self) -> Totals {
+        self.tallies.lock().sum()
     }
 
-    /// Stores the next phase if the current one is still expected. That needs no flush, because the log has the entries
-    /// first.
-    fn advance(
-        &self,
-        storage: &dyn Storage,
-        is_expected: impl FnOnce(&IndexPhase) -> bool,
-        phase: IndexPhase,
-    ) -> Result<(), StorageError> {
+    pub(crate) fn is_counted(&self, grid: Grid) -> bool {
+        self.tallies.lock().first_uncounted(grid).is_none()
+    }
+
+    fn tally(&self, partition: PartitionId) -> Tally {
+        self.tallies.lock().get(partition)
+    }
+
+    /// Returns whether expired values keep their entries. Release 0.6.0 would not restore them when a key is written again.
+    fn keeps_expired_entries(&self) -> bool {
+        self.codec.version == IndexVersion::V1
+    }
+
+    /// Stores the phase that `next` returns, if any.
+    fn advance(&self, storage: &dyn Storage, next: impl FnOnce() -> Option<IndexPhase>) -> Result<(), StorageError> {
         let _committing = self.committing.lock();
-        if !is_expected(&self.phase()) {
+        let build = self.tallies.lock().build;
+        next().map_or(Ok(()), |phase| self.store_state(storage, phase, build))
+    }
+
+    /// Starts the build again, unless the index is dropped.
+    fn rebuild(&self, storage: &dyn Storage) -> Result<(), StorageError> {
+        let _committing = self.committing.lock();
+        if self.phase() == IndexPhase::Dropped {
             return Ok(());
         }
+        let build = self.tallies.lock().build + 1;
+        // The state comes first in the log, because writes stop maintaining the old tallies.
+        let stored = self.store_state(storage, IndexPhase::default(), build);
+        *self.tallies.lock() = Tallies::new(self.id, build);
+        stored
+    }
+
+    /// Needs no flush, because the log has the entries first.
+    fn store_state(&self, storage: &dyn Storage, phase: IndexPhase, build: u64) -> Result<(), StorageError> {
         let Self { id, generation, .. } = *self;
-        let state = IndexState { id, bucket: self.bucket.to_string(), generation, spec: self.spec.clone(), phase };
+        let bucket = self.bucket.to_string();
+        let state =
+            IndexState { id, bucket, generation, spec: self.spec.clone(), phase, version: self.codec.version, build };
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, self.state_row(), serde_json::to_vec(&state).expect("the state has no maps"));
         *self.phase.lock() = state.phase;
@@ -158,7 +208,17 @@ impl LocalIndex {
     }
 
     fn entry_in(row: &Bytes) -> Bytes {
-        row.slice(INDEX_ENTRIES.len() + size_of::<IndexId>()..)
+        row.slice(ROW_PREFIX_LEN..)
+    }
+
+    fn rows(&self) -> Span {
+        Span::of_prefix(PartitionId(0), self.row_of(&[]))
+    }
+
+    /// Returns the storage keys that the index covers in a partition.
+    fn keys_in(&self, partition: PartitionId) -> Span {
+        let prefix = [&bucket_prefix(partition, &self.bucket)[..], &self.generation.to_be_bytes()].concat();
+        Span::of_prefix(partition, prefix.into())
     }
 
     fn place_of(&self, grid: Grid, key: Key) -> Place {
@@ -171,22 +231,54 @@ impl LocalIndex {
             && *self.phase.lock() != IndexPhase::Dropped
     }
 
-    fn entries(&self, stored: &[u8], object: &Object) -> (BTreeSet<Vec<u8>>, Skipped) {
+    /// Returns the entries and totals that an object must have, given the progress of expiry in `tally`.
+    fn derive(&self, tally: &Tally, stored: &Bytes, object: &Object) -> Indexed {
+        let is_expired = tally.has_expired(stored, object);
+        if is_expired && !self.keeps_expired_entries() {
+            return Indexed::default();
+        }
         let (_, key) = generation_and_key_of(stored).unwrap_or_default();
         let mut skipped = Skipped::default();
-        (self.codec.entries(key, object, &mut skipped), skipped)
+        let entries = self.codec.entries(key, object, &mut skipped);
+        let bytes = entries.iter().map(|entry| (ROW_PREFIX_LEN + entry.len()) as u64).sum();
+        let totals = Totals { bytes, not_indexed: skipped.values, truncated: skipped.truncated };
+        Indexed {
+            entries,
+            totals: if is_expired { Totals::default() } else { totals },
+            skipped_elements: skipped.elements,
+        }
     }
 
-    /// Adds to `batch` the difference between the entries of two states of a key.
-    fn write_difference(&self, shard: &Shard, stored: &[u8], old: &Object, new: &Object, batch: &mut Batch) {
-        let (old, counted) = self.entries(stored, old);
-        let (new, skipped) = self.entries(stored, new);
-        old.difference(&new).for_each(|entry| batch.delete(Keyspace::Meta, self.row_of(entry)));
-        new.difference(&old).for_each(|entry| batch.put(Keyspace::Meta, self.row_of(entry), Bytes::new()));
-        let values = skipped.values.saturating_sub(counted.values);
-        self.skipped_values.fetch_add(values, Ordering::Relaxed);
-        shard.metrics.indexes.skipped_values.inc_by(values);
-        shard.metrics.indexes.skipped_elements.inc_by(skipped.elements.saturating_sub(counted.elements));
+    /// Adds to `changes` the difference between the entries of two states of a key.
+    fn write_difference(&self, changes: &mut Changes<'_>, old: &Indexed, new: &Indexed) {
+        let Changes { batch, shard, .. } = changes;
+        old.entries.difference(&new.entries).for_each(|entry| batch.delete(Keyspace::Meta, self.row_of(entry)));
+        new.entries
+            .difference(&old.entries)
+            .for_each(|entry| batch.put(Keyspace::Meta, self.row_of(entry), Bytes::new()));
+        shard.metrics.indexes.skipped_values.inc_by(new.totals.not_indexed.saturating_sub(old.totals.not_indexed));
+        shard.metrics.indexes.skipped_elements.inc_by(new.skipped_elements.saturating_sub(old.skipped_elements));
+    }
+
+    /// Adds to `changes` the entries and the tally that go with replacing an object.
+    fn update(&self, changes: &mut Changes<'_>, partition: PartitionId, stored: &Bytes, old: &Object, new: &Object) {
+        let mut tally = self.tally(partition);
+        let expiry = ExpiryPosition::of(stored, new);
+        // Promises, locks and pruning change no value.
+        if tally.has_counted(stored) && values_of(old).eq(values_of(new)) && ExpiryPosition::of(stored, old) == expiry {
+            return;
+        }
+        let mut old = self.derive(&tally, stored, old);
+        let new = self.derive(&tally, stored, new);
+        if tally.has_counted(stored) {
+            tally.totals.replace(old.totals, new.totals);
+        } else {
+            // Any entry of the old object may be missing, so write all the new ones.
+            old.entries.retain(|entry| !new.entries.contains(entry));
+        }
+        self.write_difference(changes, &old, &new);
+        tally.next_expiry = expiry.map_or(tally.next_expiry, |expiry| expiry.at.min(tally.next_expiry));
+        self.tallies.lock().set(partition, tally, &mut changes.batch);
     }
 }
 
@@ -206,6 +298,26 @@ impl FromIterator<Arc<LocalIndex>> for IndexSet {
 }
 
 impl IndexSet {
+    /// Loads the indexes with their tallies, and discards those if an earlier release has run on the store.
+    pub(super) fn open(storage: &dyn Storage, boot: u64) -> Result<Self, StorageError> {
+        let set = Self::load(storage)?;
+        if set.0.is_empty() {
+            return Ok(set);
+        }
+        let is_current = storage.get(Keyspace::Meta, LAST_RUN)?.is_some_and(|last| last[..] == boot.to_be_bytes());
+        if !is_current {
+            let all = (Keyspace::Meta, Bytes::from_static(TALLIES), end_of(TALLIES));
+            storage.commit_with_range_deletes(&[all], mark_tallies_current(boot), Durability::Os)?;
+        }
+        for index in set.iter() {
+            let is_readable = index.tallies.lock().load(storage);
+            if !is_readable {
+                index.rebuild(storage)?;
+            }
+        }
+        Ok(set)
+    }
+
     pub(super) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
         let malformed =
             || StorageError::Corrupt { keyspace: Keyspace::Meta, detail: "an index's state is malformed".into() };
@@ -217,9 +329,13 @@ impl IndexSet {
         self.0.values().flatten().cloned()
     }
 
+    /// Iterates over the indexes of a key's bucket, in any generation.
+    fn of_bucket(&self, stored: &[u8]) -> impl Iterator<Item = &Arc<LocalIndex>> {
+        bucket_name_of(stored).and_then(|bucket| self.0.get(bucket)).into_iter().flatten()
+    }
+
     fn covering(&self, stored: &[u8]) -> impl Iterator<Item = &Arc<LocalIndex>> {
-        let of_bucket = bucket_name_of(stored).and_then(|bucket| self.0.get(bucket));
-        of_bucket.into_iter().flatten().filter(|index| index.covers(stored))
+        self.of_bucket(stored).filter(|index| index.covers(stored))
     }
 
     pub(super) fn covers(&self, stored: &[u8]) -> bool {
@@ -233,27 +349,65 @@ impl IndexSet {
 
     /// Starts a search for surplus entries in the indexes of a key's bucket, whose records were deleted unread.
     pub(super) fn expect_surplus(&self, stored: &[u8]) {
-        let of_bucket = bucket_name_of(stored).and_then(|bucket| self.0.get(bucket));
-        of_bucket.into_iter().flatten().for_each(|index| *index.surplus_cursor.lock() = Some(Bytes::new()));
+        self.of_bucket(stored).for_each(|index| *index.surplus_cursor.lock() = Some(Bytes::new()));
     }
 
-    /// Adds to `batch` the changes to entries that go with replacing the record `old`. Without that, it writes all entries.
-    pub(super) fn update(&self, shard: &Shard, stored: &[u8], old: Option<&Bytes>, new: &Object, batch: &mut Batch) {
-        if !self.covers(stored) {
-            return;
+    /// Clears the totals of a key's bucket, which has no records in the partition after `batch`.
+    pub(super) fn uncount_bucket(&self, partition: PartitionId, stored: &[u8], batch: &mut Batch) {
+        for index in self.of_bucket(stored).filter(|index| index.phase() != IndexPhase::Dropped) {
+            let mut tally = index.tally(partition);
+            tally.totals = Totals::default();
+            index.tallies.lock().set(partition, tally, batch);
         }
-        let old = old.and_then(|record| decode_object(record.clone()).ok()).unwrap_or_default();
-        // Promises, locks and pruning change no value.
-        if values_of(&old).ne(values_of(new)) {
-            self.covering(stored).for_each(|index| index.write_difference(shard, stored, &old, new, batch));
+    }
+
+    /// Has a partition counted again, because damage hides what a key had contributed.
+    pub(super) fn recount(&self, shard: &Shard, partition: PartitionId) -> Result<(), ReplicaError> {
+        let mut changes = Changes::new(shard, Batch::new());
+        for index in self.iter().filter(|index| index.phase() != IndexPhase::Dropped) {
+            let mut tally = index.tally(partition);
+            tally.counted_through = Some(Bytes::new());
+            tally.totals = Totals::default();
+            index.tallies.lock().set(partition, tally, &mut changes.batch);
+        }
+        changes.commit(Durability::Os)
+    }
+
+    /// Calls `visit` with the size of each index in a partition.
+    pub(super) fn visit_sizes(&self, partition: PartitionId, visit: &mut dyn FnMut(StoredBucket<'_>, Size)) {
+        for index in self.0.values().flatten() {
+            let bytes = index.tally(partition).totals.bytes;
+            if bytes > 0 {
+                visit(StoredBucket(&index.keys_in(partition).after[size_of::<u32>()..]), Size { keys: 0, bytes });
+            }
+        }
+    }
+
+    /// Adds to `changes` the entries and tallies that go with replacing the record `old`.
+    pub(super) fn update(
+        &self,
+        changes: &mut Changes<'_>,
+        partition: PartitionId,
+        stored: &Bytes,
+        old: Option<&Bytes>,
+        new: &Object,
+    ) {
+        if self.covers(stored) {
+            let old = old.and_then(|record| decode_object(record.clone()).ok()).unwrap_or_default();
+            self.covering(stored).for_each(|index| index.update(changes, partition, stored, &old, new));
         }
     }
 
     /// Starts all builds again, because the store may have lost entries.
     pub(super) fn rebuild(&self, storage: &dyn Storage) -> Result<(), StorageError> {
-        let is_in_use = |phase: &IndexPhase| *phase != IndexPhase::Dropped;
-        self.iter().try_for_each(|index| index.advance(storage, is_in_use, IndexPhase::default()))
+        self.iter().try_for_each(|index| index.rebuild(storage))
     }
+}
+
+fn mark_tallies_current(boot: u64) -> Batch {
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Meta, LAST_RUN, boot.to_be_bytes().to_vec());
+    batch
 }
 
 fn values_of(object: &Object) -> impl Iterator<Item = (&Bytes, &Option<String>)> {
@@ -278,36 +432,42 @@ impl LocalIndexes<'_> {
     pub(crate) async fn follow(self, layout: &Layout) -> Result<(), ReplicaError> {
         for local in self.all() {
             if local.phase() != IndexPhase::Dropped && layout.indexes().iter().all(|index| index.id != local.id) {
-                self.advance(&local, |_| true, IndexPhase::Dropped).await?;
+                self.change_state(&local, |index, storage| index.advance(storage, || Some(IndexPhase::Dropped)))
+                    .await?;
             }
         }
         for index in layout.indexes() {
             if self.get(&index.bucket, index.id).is_none() {
-                let generation = layout.settings(&index.bucket).generation;
-                let local = LocalIndex::new(
-                    index.id,
-                    index.bucket.clone(),
-                    generation,
-                    index.spec.clone(),
-                    IndexPhase::default(),
-                );
-                self.advance(&local, |_| true, IndexPhase::default()).await?;
+                let state = IndexState {
+                    id: index.id,
+                    bucket: index.bucket.to_string(),
+                    generation: layout.settings(&index.bucket).generation,
+                    spec: index.spec.clone(),
+                    phase: IndexPhase::default(),
+                    version: index.version,
+                    build: 0,
+                };
+                let local = LocalIndex::new(index.bucket.clone(), state);
+                let marker = mark_tallies_current(self.0.identity().boot());
+                let store = |index: &LocalIndex, storage: &dyn Storage| {
+                    storage.commit(marker, Durability::Os).and_then(|_| index.rebuild(storage))
+                };
+                self.change_state(&local, store).await?;
                 self.0.inner.indexes.store(Arc::new(self.all().into_iter().chain([local]).collect()));
             }
         }
         Ok(())
     }
 
-    async fn advance(
+    async fn change_state(
         self,
         index: &Arc<LocalIndex>,
-        is_expected: impl FnOnce(&IndexPhase) -> bool + Send + 'static,
-        phase: IndexPhase,
+        change: impl FnOnce(&LocalIndex, &dyn Storage) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), ReplicaError> {
         let index = Arc::clone(index);
         let job = move |shard: &Shard| {
             shard.check_writable()?;
-            index.advance(&*shard.storage, is_expected, phase).map_err(|error| shard.commit_failed(&error))
+            change(&index, &*shard.storage).map_err(|error| shard.commit_failed(&error))
         };
         self.0.run(PartitionId(0), job).await?
     }

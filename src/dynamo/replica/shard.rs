@@ -183,8 +183,8 @@ pub(super) struct Loaded {
     pub(super) object: Object,
     /// The stored object's digest and expiry hour, if there is one.
     stored: Option<(Digest, u32)>,
-    /// The stored record, unless its entries in secondary indexes may be missing.
-    indexed: Option<Bytes>,
+    /// The stored record.
+    old_record: Option<Bytes>,
     /// How the census counts the stored object.
     counted: Contribution,
     /// The pending change, if any.
@@ -620,7 +620,12 @@ impl Shard {
         let is_recovery = request.cause == MergeCause::Mend;
         let first = is_recovery && !loaded.contains_key(&place.stored);
         if first {
-            let found = Loaded { indexed: None, ..self.load_for_recovery(place)? };
+            let indexes = self.indexes.load();
+            if indexes.covers(&place.stored) {
+                // The key's entries may be missing too.
+                indexes.recount(self, place.partition)?;
+            }
+            let found = self.load_for_recovery(place)?;
             // Check before exposing the object to the rest of the batch, so that a failure leaves the key quarantined.
             self.check_rollback(place, &found.object, incoming.context())?;
             loaded.insert(place.stored.clone(), found);
@@ -678,8 +683,8 @@ impl Shard {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
             changes.replace(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
-            indexes.update(self, &stored, entry.indexed.as_ref(), &entry.object, &mut changes.batch);
-            if let Some(old) = &entry.indexed {
+            indexes.update(&mut changes, partition, &stored, entry.old_record.as_ref(), &entry.object);
+            if let Some(old) = &entry.old_record {
                 let new_bytes = record.as_ref().map_or(0, |(record, _)| record.len());
                 changes.batch.report_replaced_record(&stored, old.len(), new_bytes);
             }
@@ -712,7 +717,7 @@ impl Loaded {
     pub(super) fn decode(stored: &[u8], record: Bytes) -> Result<Self, impl std::error::Error + use<>> {
         let digest = digest_of_record(&record);
         decode_object(record.clone()).map(|object| Self {
-            indexed: Some(record),
+            old_record: Some(record),
             stored: Some((digest, hour_of(object.horizon()))),
             counted: Contribution::of(stored, &object),
             object,
@@ -742,7 +747,7 @@ impl Loaded {
 
     /// Estimates the entries of secondary indexes that the pending change removes and adds.
     fn estimate_entries(&self, stored: &[u8], indexes: &IndexSet) -> usize {
-        let records = self.indexed.iter().chain(self.new_record().map(|(record, _)| record));
+        let records = self.old_record.iter().chain(self.new_record().map(|(record, _)| record));
         records.map(|record| indexes.estimate_entries(stored, record)).sum()
     }
 

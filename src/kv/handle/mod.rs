@@ -29,7 +29,7 @@ pub use codec::{Codec, Counter, Json, Map, Set};
 pub use error::{BoxError, HandleError};
 pub use lock::LockGuard;
 use options::{DefaultsCache, Overrides};
-pub use range::{Scan, ScanEntry};
+pub use range::{Scan, ScanEntry, ScanPage};
 use restore::ExpectedCache;
 use shared_loads::SharedLoads;
 use suspension::Suspension;

@@ -27,6 +27,16 @@ pub struct ScanEntry<T> {
     context: Option<ContextToken>,
 }
 
+/// Some entries or keys of a [`Scan`], and the position after them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ScanPage<T> {
+    /// The entries or keys. Only the last page has fewer than were requested, and it may have none.
+    pub items: Vec<T>,
+    /// The argument of [`Scan::resume`] for the next page, or `None` on the last.
+    pub cursor: Option<String>,
+}
+
 /// The keys of a bucket, in byte order or in reverse, from [`BucketHandle::scan`], or the rows of a
 /// [`BucketHandle::query`].
 ///
@@ -147,13 +157,42 @@ impl<C> Scan<C> {
         self
     }
 
+    /// Continues after a [`page`](Self::page) of the same scan or query, which another process may have read. With `None`,
+    /// starts at the beginning.
+    pub fn resume(self, cursor: Option<String>) -> Self {
+        Self { cursor: cursor.map(ListCursor), page: VecDeque::new(), is_done: false, ..self }
+    }
+
     /// Returns all remaining keys, without reading their values.
-    pub async fn keys(mut self) -> Result<Vec<Key>, HandleError> {
-        let mut keys = Vec::new();
+    pub async fn keys(self) -> Result<Vec<Key>, HandleError> {
+        Ok(self.page_of_keys(usize::MAX).await?.items)
+    }
+
+    /// Like [`page`](Self::page), without reading the values.
+    pub async fn page_of_keys(mut self, size: usize) -> Result<ScanPage<Key>, HandleError> {
+        self.limit_to_page(size)?;
+        let mut items = Vec::new();
         while let Some(listed) = self.next_listed(false).await? {
-            keys.push(listed.view.key);
+            items.push(listed.view.key);
         }
-        Ok(keys)
+        Ok(ScanPage { items, cursor: self.cursor.map(|cursor| cursor.0) })
+    }
+
+    /// Returns the number of remaining keys, or of a query's rows, without reading their values.
+    pub async fn count(mut self) -> Result<u64, HandleError> {
+        let mut count = 0;
+        while self.next_listed(false).await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Ends the scan after `size` more keys. A node's cursor cannot point among the keys that it has already sent.
+    fn limit_to_page(&mut self, size: usize) -> Result<(), Error> {
+        let detail = "a page needs a size of at least 1, and a scan from which `next` has not read";
+        let unread = size.checked_sub(self.page.len()).filter(|_| size > 0);
+        self.left = self.left.min(unread.ok_or_else(|| Error::refused(ErrorCode::BadParameter, detail))?);
+        Ok(())
     }
 
     async fn delete(self) -> Result<u64, HandleError> {
@@ -212,12 +251,29 @@ impl<C: Codec> Scan<C> {
     }
 
     /// Returns all remaining entries.
-    pub async fn entries(mut self) -> Result<Vec<ScanEntry<C::Item>>, HandleError> {
-        let mut entries = Vec::new();
+    pub async fn entries(self) -> Result<Vec<ScanEntry<C::Item>>, HandleError> {
+        Ok(self.page(usize::MAX).await?.items)
+    }
+
+    /// Returns the next `size` entries, and a cursor with which a later request can continue.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let films = quorate::BucketHandle::new(quorate::MockKv::default(), "films")?;
+    /// films.put_many([("a", "Alien"), ("b", "Brazil"), ("c", "Casablanca")]).await;
+    /// let first = films.scan("").page(2).await?;
+    /// let second = films.scan("").resume(first.cursor).page(2).await?;
+    /// assert_eq!(second.items[0].values, ["Casablanca"]);
+    /// assert_eq!(second.cursor, None);
+    /// # Ok(()) }
+    /// ```
+    pub async fn page(mut self, size: usize) -> Result<ScanPage<ScanEntry<C::Item>>, HandleError> {
+        self.limit_to_page(size)?;
+        let mut items = Vec::new();
         while let Some(entry) = self.next().await? {
-            entries.push(entry);
+            items.push(entry);
         }
-        Ok(entries)
+        Ok(ScanPage { items, cursor: self.cursor.map(|cursor| cursor.0) })
     }
 }
 

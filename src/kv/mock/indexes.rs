@@ -5,40 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ACTOR, MockKv, START, State};
+use super::{MockKv, State};
 use crate::kv::index::{PageQuery, unknown_index_error};
-use crate::kv::{
-    BuildState, Error, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey, Value, payload_of,
-};
+use crate::kv::{BuildState, Error, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey};
 use crate::platform::env::BoxFuture;
-use crate::protocol::causality::{MergeRules, NodeClock, Object, Supersedes, Write, write};
-use crate::protocol::index::{EntryCodec, IndexError, IndexId, MAX_PER_BUCKET, MAX_PER_CLUSTER, Skipped, check_name};
+use crate::protocol::index::{
+    EntryCodec, IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, Skipped, check_name,
+};
 use crate::protocol::ring::Index;
-use crate::protocol::types::{Bucket, Stamp};
+use crate::protocol::types::Bucket;
 
 /// Returns the rows of a query among `keys`, which must have their values, by position.
 pub(super) fn rows(query: &PageQuery<'_>, keys: impl Iterator<Item = RangeKey>) -> BTreeMap<Bytes, RangeKey> {
     let mut rows = BTreeMap::new();
     for key in keys {
-        for entry in entries(&query.bounds.codec, &key, &mut Skipped::default()) {
-            let position = query.bounds.entries.position_of(entry.into());
-            let row = query.row_at(&position, key.clone()).filter(|_| position > query.after);
-            rows.extend(row.map(|row| (position, row)));
-        }
+        rows.extend(query.rows_of(&key).into_iter().map(|(position, row)| (position, query.to_result(&key, &row))));
     }
     rows
-}
-
-fn entries(codec: &EntryCodec, key: &RangeKey, skipped: &mut Skipped) -> Vec<Vec<u8>> {
-    let objects = key.view.values.iter().flatten().map(|sibling| object_of(sibling.value.clone()));
-    objects.flat_map(|object| codec.entries(key.view.key.as_bytes(), &object, skipped)).collect()
-}
-
-/// Wraps a value in an object, which the mock does not have for a linearizable key.
-fn object_of(value: Option<Value>) -> Object {
-    let only = Write { payload: payload_of(value, START), supersedes: Supersedes::Seen, request: None };
-    let reading = NodeClock::starting_after(Stamp::at(START)).next(START);
-    write(&Object::new(), only, ACTOR, reading, Stamp::default(), &MergeRules::default()).object
 }
 
 fn create(state: &mut State, bucket: Bucket, name: String, spec: IndexSpec) -> Result<bool, IndexError> {
@@ -56,24 +39,39 @@ fn create(state: &mut State, bucket: Bucket, name: String, spec: IndexSpec) -> R
     if buckets.indexes_of(&bucket).count() >= MAX_PER_BUCKET || buckets.indexes.len() >= MAX_PER_CLUSTER {
         return Err(IndexError::TooMany);
     }
-    buckets.indexes.insert((bucket.clone(), name.clone()), Index { bucket, name, id: IndexId(state.calls), spec });
+    buckets.indexes.insert(
+        (bucket.clone(), name.clone()),
+        Index { bucket, name, id: IndexId(state.calls), spec, version: IndexVersion::V2 },
+    );
     Ok(true)
 }
 
 fn status_of(mock: &MockKv, state: &State, index: &Index) -> IndexStatus {
-    let codec = EntryCodec::new(&index.spec, None);
+    let codec = EntryCodec::new(&index.spec, index.version, None);
     let mut skipped = Skipped::default();
     for key in super::list::live_keys(mock, state, &|id| id.bucket == index.bucket) {
-        entries(&codec, &key, &mut skipped);
+        for value in key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref()) {
+            codec.rows(&value.bytes, value.content_type.as_deref(), &mut skipped);
+        }
     }
     let built = |node: &str| IndexProgress {
         node: node.into(),
         state: BuildState::Built,
         percent: 100,
         not_indexed: skipped.values,
+        truncated: skipped.truncated,
+        bytes: 0,
+        counted: true,
     };
     let IndexSpec { fields, scope } = index.spec.clone();
-    IndexStatus { name: index.name.clone(), fields, scope, ready: true, members: ["a", "b", "c"].map(built).into() }
+    IndexStatus {
+        name: index.name.clone(),
+        fields,
+        scope,
+        ready: true,
+        members: ["a", "b", "c"].map(built).into(),
+        version: index.version as u32,
+    }
 }
 
 impl IndexKv for MockKv {

@@ -108,6 +108,7 @@ impl<'a> Metered<'a> {
             trace: self.span.as_ref().map(|open| open.trace),
             caller: self.caller.clone(),
             timeline: Some(self.timeline.clone()),
+            is_retry: false,
         };
         context.scope(work.instrument(self.span.as_ref().map_or_else(Span::none, |open| open.span.clone())))
     }

@@ -78,6 +78,7 @@ impl Catalog {
         let layout = self.node.newest_layout()?;
         let replies = names::of_members(&self.node, &layout, timeout).await;
         let mut names: BTreeSet<String> = self.configured()?.buckets.into_iter().map(|view| view.bucket).collect();
+        names.extend(layout.indexes().iter().map(|index| index.bucket.to_string()));
         let mut incomplete = Vec::new();
         for (member, reply) in layout.members().iter().zip(replies) {
             names.extend(reply.names);

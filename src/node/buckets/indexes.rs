@@ -1,14 +1,13 @@
 //! Creates and drops secondary indexes, and collects the members' progress.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message;
 
 use super::changes::bucket_error;
 use super::changes::settings_error;
-use super::releases::{check_members_support, wait_for_support};
+use super::releases::{RETRY_DELAY, check_members_support};
 use crate::dynamo::cluster::{EarlierTwin, NodeContext};
 use crate::dynamo::coordinator::IndexRead;
 use crate::dynamo::replica::{IndexPhase, LocalIndexes};
@@ -19,13 +18,14 @@ use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
-use crate::protocol::index::check_name;
+use crate::protocol::index::{IndexVersion, check_name};
 use crate::protocol::ring::{Index, Layout, Release};
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
 const FEATURE: &str = "indexes";
 /// Time after which a silent member counts as unreachable.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const RELEASE_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Message)]
 struct ReportBuilds {
@@ -57,7 +57,13 @@ struct Build {
     #[prost(uint32, tag = "3")]
     partition: u32,
     #[prost(uint64, tag = "4")]
-    skipped_values: u64,
+    not_indexed: u64,
+    #[prost(uint64, tag = "5")]
+    truncated: u64,
+    #[prost(uint64, tag = "6")]
+    bytes: u64,
+    #[prost(bool, tag = "7")]
+    is_counted: bool,
 }
 
 pub(super) fn serve(context: &NodeContext) {
@@ -67,13 +73,20 @@ pub(super) fn serve(context: &NodeContext) {
 fn local_builds(context: &NodeContext, request: &ReportBuilds) -> Builds {
     let indexes =
         LocalIndexes(&context.replica).all().into_iter().filter(|index| index.bucket.as_str() == request.bucket);
-    let builds = indexes.map(|index| Build {
-        index: index.id.0,
-        partition: if let IndexPhase::Building(cursor) = index.phase() { cursor.partition } else { 0 },
-        is_built: index.phase() == IndexPhase::Built,
-        skipped_values: index.skipped_values.load(Ordering::Relaxed),
+    let layout = context.layout_manager.newest();
+    let builds = indexes.map(|index| {
+        let totals = index.totals();
+        Build {
+            index: index.id.0,
+            partition: if let IndexPhase::Building(cursor) = index.phase() { cursor.partition } else { 0 },
+            is_built: index.phase() == IndexPhase::Built,
+            not_indexed: totals.not_indexed,
+            truncated: totals.truncated,
+            bytes: totals.bytes,
+            is_counted: layout.as_ref().is_some_and(|layout| index.is_counted(layout.grid())),
+        }
     });
-    Builds { builds: builds.collect(), layout: context.layout_manager.newest().map_or(0, |layout| layout.version()) }
+    Builds { builds: builds.collect(), layout: layout.map_or(0, |layout| layout.version()) }
 }
 
 /// The reports of the members that have answered.
@@ -141,13 +154,23 @@ fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> 
                 Some(_) => BuildState::Building,
             },
             percent: if build.is_built { 100 } else { build.partition.saturating_mul(100) / layout.grid().q() },
-            not_indexed: build.skipped_values,
+            not_indexed: build.not_indexed,
+            truncated: build.truncated,
+            bytes: build.bytes,
+            counted: build.is_counted,
         });
     }
     members.sort_by(|one, other| one.node.cmp(&other.node));
     let level = node.services().catalog.rules_of(&index.bucket).r;
     let ready = IndexRead::is_possible(&node.services().state.coordinator, &index.bucket, level, &built);
-    IndexStatus { name: index.name.clone(), fields: index.spec.fields.clone(), scope: index.spec.scope, ready, members }
+    IndexStatus {
+        name: index.name.clone(),
+        fields: index.spec.fields.clone(),
+        scope: index.spec.scope,
+        ready,
+        members,
+        version: index.version as u32,
+    }
 }
 
 /// Proposes a layout, and waits for the other members so that none still answers by the old one. Returns whether it did.
@@ -165,6 +188,26 @@ async fn propose(
         changes.wait_for_layout_acks(deadline).await;
     }
     Ok(is_changed)
+}
+
+/// Waits briefly until every member has reported its release. A node that has just started knows only a lower bound.
+async fn wait_for_releases(node: &NodeState, layout: &Layout, timeout: Duration) {
+    let clock = &node.env.clock;
+    let deadline = clock.now() + timeout.min(RELEASE_WAIT);
+    let releases = node.layout_manager.releases();
+    while !layout.members().iter().all(|member| releases.has_reported(member.store)) && clock.now() < deadline {
+        clock.sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Returns the newest version of an index that every member can maintain. Fails if `spec` would index nothing in it.
+fn version_for(node: &NodeState, layout: &Layout, spec: &IndexSpec) -> Result<IndexVersion, Error> {
+    check_members_support(node, FEATURE, Release::TRAILERS, layout)?;
+    match check_members_support(node, "* in the fields of an index", Release::INDEX_VERSION_2, layout) {
+        Ok(()) => Ok(IndexVersion::V2),
+        Err(error) if spec.has_wildcard() => Err(error),
+        Err(_) => Ok(IndexVersion::V1),
+    }
 }
 
 /// Refuses to give a bucket that has indexes a kind that cannot have them.
@@ -193,12 +236,11 @@ impl IndexKv for Node {
             }
             let layout = node.newest_layout()?;
             if layout.new_index(&bucket, &name, &spec)?.is_some() {
-                wait_for_support(node, FEATURE, Release::TRAILERS, &layout, timeout / 2).await?;
+                wait_for_releases(node, &layout, timeout / 2).await;
             }
             let make = |newest: &Layout| {
                 let Some(index) = newest.new_index(&bucket, &name, &spec)? else { return Ok(None) };
-                // A node may have joined since the first check.
-                check_members_support(node, FEATURE, Release::TRAILERS, newest)?;
+                let index = Index { version: version_for(node, newest, &spec)?, ..index };
                 newest.change_indexes(|all| all.push(index)).map(Some).map_err(|error| bucket_error(&error.into()))
             };
             propose(self, deadline, make).await

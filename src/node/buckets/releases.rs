@@ -17,7 +17,7 @@ pub(super) const GUARD_RAILS: Release = Release(0, 5);
 /// Write fences, and gaining an empty bucket's partitions while down.
 pub(super) const EMPTY_BUCKET_MOVES: Release = Release(0, 6);
 
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Checks that `bucket` may get the mode and change feed that `spec` asks for.
 pub(super) async fn check_special_mode(

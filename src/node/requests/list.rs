@@ -150,7 +150,7 @@ fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {
 pub(super) struct PageBuilder<'a> {
     pub(super) requests: &'a Requests,
     pub(super) plan: &'a ListPlan,
-    range: &'a ListRange,
+    pub(super) range: &'a ListRange,
     token_keys: &'a TokenKeys,
     generation: u64,
     deadline: Mono,

@@ -149,6 +149,13 @@ impl<'a> Observation<'a> {
 
     fn stop_timer(&mut self, outcome: OutcomeLabel, now: Option<Mono>) {
         let Some((metric, began)) = self.timer.take() else { return };
+        let has_no_effect = match metric {
+            Metric::Write(_) => outcome == OutcomeLabel::NotApplied,
+            Metric::Read(_) | Metric::Listing => matches!(outcome, OutcomeLabel::NotApplied | OutcomeLabel::Unknown),
+        };
+        if has_no_effect && RequestContext::read(|context| Some(context.is_retry)) == Some(true) {
+            return;
+        }
         let took = now.unwrap_or_else(|| self.node.env.clock.now()).since(began);
         let metrics = &self.node.metrics;
         match metric {

@@ -94,6 +94,10 @@ bugs! {
     QuerySkipsSecondMatch = QUERY_SKIPS_SECOND_MATCH,
     /// The cursor of a full page follows the last candidate, instead of the last one settled.
     QueryCursorSkipsRows = QUERY_CURSOR_SKIPS_ROWS,
+    /// A coordinator drops a key whose term has changed since a replica listed it.
+    QueryDropsMovedRows = QUERY_DROPS_MOVED_ROWS,
+    /// A replica answers although it has deleted the entries of values that are live again.
+    QueryIgnoresClockSetBack = QUERY_IGNORES_CLOCK_SET_BACK,
 
     // Blind writes
     /// A blind delete or overwrite replaces only the versions of its coordinator, and an update ignores a

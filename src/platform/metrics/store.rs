@@ -40,7 +40,7 @@ impl StoreMetrics {
 
     pub(super) fn new(registry: &mut Registry) -> Self {
         let buckets = Family::<BucketLabels, Gauge>::default();
-        let help = "Bytes of the keys and values on this node before compression, by bucket. At most 100 buckets have series of \
+        let help = "Bytes of the keys, values and index entries on this node before compression, by bucket. At most 100 buckets have series of \
          their own, and `(others)` covers the rest";
         registry.register("bucket_bytes", help, buckets.clone());
         buckets.get_or_create(&BucketLabels { bucket: Self::OTHERS.to_owned() }).set(0);

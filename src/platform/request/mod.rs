@@ -84,6 +84,8 @@ pub(crate) struct RequestContext {
     pub(crate) trace: Option<TraceId>,
     pub(crate) caller: Option<Arc<CallerTrace>>,
     pub(crate) timeline: Option<Timeline>,
+    /// Whether a listener is repeating an operation whose failure the metrics have already counted.
+    pub(crate) is_retry: bool,
 }
 
 impl RequestContext {

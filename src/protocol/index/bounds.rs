@@ -1,12 +1,13 @@
-//! Turns a query into a range of entries, and decides whether a value has a row at one of them.
+//! Turns a query into a range of entries, and finds the rows that a value has among them.
 
 use bytes::Bytes;
 use serde_json::Value;
 
 use super::entry::EntryCodec;
-use super::spec::{IndexError, IndexSpec, excerpt};
-use super::term::Term;
-use crate::protocol::types::{IndexQuery, Key, ListRange};
+use super::extract::{Row, Skipped};
+use super::spec::{IndexError, IndexSpec, IndexVersion, excerpt};
+use super::term::{STRING, Term, encode_text};
+use crate::protocol::types::{IndexQuery, Key, ListRange, prefix_end};
 
 /// Parses an operand by the same rules as a stored field.
 #[cfg(feature = "http")]
@@ -23,39 +24,101 @@ fn term_of(parameter: &'static str, json: &str) -> Result<Term<'static>, IndexEr
     })
 }
 
+/// The conditions on the first field that a query does not fix.
+#[derive(Clone, Debug)]
+struct FieldBounds {
+    from: Option<Term<'static>>,
+    below: Option<Term<'static>>,
+    through: Option<Term<'static>>,
+    begins_with: Option<String>,
+}
+
+impl FieldBounds {
+    fn new(query: &IndexQuery) -> Result<Self, IndexError> {
+        let parse =
+            |name, operand: &Option<Value>| operand.as_ref().map(|json| term_of(name, &json.to_string())).transpose();
+        let bounds = Self {
+            from: parse("from", &query.from)?,
+            below: parse("below", &query.below)?,
+            through: parse("through", &query.through)?,
+            begins_with: query.begins_with.clone(),
+        };
+        if bounds.below.is_some() && bounds.through.is_some() {
+            return Err(IndexError::TwoUpperBounds);
+        }
+        if bounds.tags().min() != bounds.tags().max() {
+            return Err(IndexError::MixedTypes);
+        }
+        match (&bounds.from, bounds.below.as_ref().or(bounds.through.as_ref())) {
+            (Some(lower), Some(upper)) if lower > upper => Err(IndexError::Inverted),
+            _ => Ok(bounds),
+        }
+    }
+
+    /// Iterates over the types of the operands.
+    fn tags(&self) -> impl Iterator<Item = u8> {
+        let bounds = [&self.from, &self.below, &self.through].into_iter().flatten();
+        bounds.map(Term::tag).chain(self.begins_with.as_ref().map(|_| STRING))
+    }
+
+    /// Returns the entries that start with `fixed` and may match. They include every string that starts like a long operand.
+    fn entries(&self, fixed: &[u8]) -> ListRange {
+        let encode = |term, append: fn(&Term<'static>, &mut Vec<u8>)| {
+            let mut bound = fixed.to_vec();
+            append(term, &mut bound);
+            bound
+        };
+        // A range with one bound stays within that bound's type.
+        let mut common = [fixed, self.tags().next().as_slice()].concat();
+        encode_text(self.begins_with.as_deref().unwrap_or_default(), &mut common);
+        let from = self.from.as_ref().map(|from| encode(from, Term::encode_lower_bound));
+        let below = self.below.as_ref().map(|below| encode(below, Term::encode_upper_bound));
+        let through = self.through.as_ref().and_then(|through| prefix_end(&encode(through, Term::encode_lower_bound)));
+        let end = [prefix_end(&common), below, through].into_iter().flatten().min();
+        ListRange {
+            start: common.max(from.unwrap_or_default()).into(),
+            end: end.map(Bytes::from),
+            ..ListRange::default()
+        }
+    }
+
+    fn contains(&self, term: &Term<'_>) -> bool {
+        let begins_with = |start: &String| matches!(term, Term::String(text) if text.starts_with(start));
+        self.from.as_ref().is_none_or(|from| term >= from)
+            && self.below.as_ref().is_none_or(|below| term < below)
+            && self.through.as_ref().is_none_or(|through| term <= through)
+            && self.begins_with.as_ref().is_none_or(begins_with)
+    }
+}
+
 /// A valid query of one index.
 #[derive(Clone, Debug)]
 pub(crate) struct QueryBounds {
-    pub(crate) codec: EntryCodec,
+    pub(super) codec: EntryCodec,
     /// The entries that may match, and their direction. A row's position is that of its entry in this range.
     pub(crate) entries: ListRange,
-    /// The number of the field that `from` and `below` bound.
-    bounded_field: usize,
-    from: Option<Term<'static>>,
-    below: Option<Term<'static>>,
+    /// The direction, conditions and prefix, as a cursor records them.
+    pub(crate) identity: Vec<u8>,
+    fixed_fields: usize,
+    next_field: FieldBounds,
 }
 
 impl QueryBounds {
     pub(crate) fn new(
         spec: &IndexSpec,
+        version: IndexVersion,
         delimiter: Option<u8>,
         query: &IndexQuery,
         prefix: &[u8],
         reverse: bool,
     ) -> Result<Self, IndexError> {
-        let codec = EntryCodec::new(spec, delimiter);
+        let codec = EntryCodec::new(spec, version, delimiter);
         if let Some(delimiter) = codec.delimiter.filter(|delimiter| !prefix.contains(delimiter)) {
             return Err(IndexError::NeedsGroup(delimiter.into()));
         }
-        let from = query.from.as_ref().map(|operand| term_of("from", &operand.to_string())).transpose()?;
-        let below = query.below.as_ref().map(|operand| term_of("below", &operand.to_string())).transpose()?;
-        match (&from, &below) {
-            (Some(from), Some(below)) if from.tag() != below.tag() => return Err(IndexError::MixedTypes),
-            (Some(from), Some(below)) if from > below => return Err(IndexError::Inverted),
-            _ => {}
-        }
-        let tag = from.as_ref().or(below.as_ref()).map(Term::tag);
-        let conditions = query.eq.len() + usize::from(tag.is_some());
+        let next_field = FieldBounds::new(query)?;
+        let fixed_fields = query.eq.len();
+        let conditions = fixed_fields + usize::from(next_field.tags().next().is_some());
         if conditions > spec.fields.len() {
             return Err(IndexError::TooManyConditions { conditions, spec: spec.clone() });
         }
@@ -65,18 +128,14 @@ impl QueryBounds {
         for operand in &query.eq {
             term_of("eq", &operand.to_string())?.encode(&mut fixed);
         }
-        // A range with one bound stays within that bound's type.
-        let mut entries = ListRange { reverse, ..ListRange::of_prefix(&[&fixed, tag.as_slice()].concat()) };
-        if let Some(from) = &from {
-            let mut start = fixed.clone();
-            from.encode_lower_bound(&mut start);
-            entries = entries.with_start(start);
+        let mut entries = next_field.entries(&fixed);
+        let identity =
+            [&[reverse.into()], &entries.start[..], entries.end.as_deref().unwrap_or_default(), prefix].concat();
+        if fixed_fields == spec.fields.len() {
+            // The key follows the last field, so a replica can seek to the prefix.
+            entries = ListRange::of_prefix(&[&fixed, prefix].concat());
         }
-        if let Some(below) = &below {
-            below.encode_upper_bound(&mut fixed);
-            entries = entries.with_end(fixed);
-        }
-        Ok(Self { codec, entries, bounded_field: query.eq.len(), from, below })
+        Ok(Self { codec, entries: ListRange { reverse, ..entries }, identity, fixed_fields, next_field })
     }
 
     /// Returns the key of the row at a position, unless that is malformed.
@@ -84,14 +143,14 @@ impl QueryBounds {
         self.codec.key_of(&self.entries.key_at(position.clone()))
     }
 
-    /// Returns the terms of a value's row at `position`, if it has one there that meets the query.
-    pub(crate) fn match_at(&self, position: &Bytes, value: &[u8], content_type: Option<&str>) -> Option<Vec<Value>> {
-        let entry = self.entries.key_at(position.clone());
-        let terms = self.codec.terms_at(&entry, value, content_type).filter(|_| self.entries.contains(&entry))?;
-        // The range of entries has every string that starts like a long bound.
-        let is_within = |term: &Term<'_>| {
-            self.from.as_ref().is_none_or(|from| term >= from) && self.below.as_ref().is_none_or(|below| term < below)
+    /// Returns the rows of a key's value that meet the query, with their positions.
+    pub(crate) fn matches(&self, key: &[u8], value: &[u8], content_type: Option<&str>) -> Vec<(Bytes, Row)> {
+        let with_position = |row: Row| {
+            let entry = self.codec.entry(key, &row);
+            let is_match = self.entries.contains(&entry)
+                && row.0.get(self.fixed_fields).is_none_or(|field| self.next_field.contains(&field.term));
+            is_match.then(|| (self.entries.position_of(entry.into()), row))
         };
-        terms.get(self.bounded_field).is_none_or(is_within).then(|| terms.iter().map(Term::to_json).collect())
+        self.codec.rows(value, content_type, &mut Skipped::default()).into_iter().filter_map(with_position).collect()
     }
 }

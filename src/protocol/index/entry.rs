@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::extract::{Path, Terms, path_of};
-use super::spec::{IndexScope, IndexSpec, MAX_FIELDS};
-use super::term::{MAX_TERM_BYTES, Term, skip_term};
+use super::extract::{Path, Row, Rows, Skipped, path_of};
+use super::spec::{IndexScope, IndexSpec, IndexVersion, MAX_FIELDS};
+use super::term::{MAX_TERM_BYTES, skip_term};
 use crate::protocol::causality::Object;
 use crate::protocol::types::{Key, MAX_KEY_LEN};
 
@@ -14,25 +14,20 @@ use crate::protocol::types::{Key, MAX_KEY_LEN};
 const GROUP_BYTES: usize = 8;
 pub(crate) const MAX_ENTRY_BYTES: usize = GROUP_BYTES + MAX_FIELDS * MAX_TERM_BYTES + MAX_KEY_LEN;
 
-/// The numbers of values and of array elements that got no entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Skipped {
-    pub(crate) values: u64,
-    pub(crate) elements: u64,
-}
-
 /// The encoder and decoder of one index's entries.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryCodec {
-    pub(super) paths: Vec<Path>,
+    paths: Vec<Path>,
+    pub(crate) version: IndexVersion,
     /// The bucket's `group_by`, if the index has the scope of a group.
     pub(super) delimiter: Option<u8>,
 }
 
 impl EntryCodec {
-    pub(crate) fn new(spec: &IndexSpec, delimiter: Option<u8>) -> Self {
+    pub(crate) fn new(spec: &IndexSpec, version: IndexVersion, delimiter: Option<u8>) -> Self {
         Self {
             paths: spec.fields.iter().map(|field| path_of(field)).collect(),
+            version,
             delimiter: delimiter.filter(|_| spec.scope == IndexScope::Group),
         }
     }
@@ -42,19 +37,20 @@ impl EntryCodec {
         let mut entries = BTreeSet::new();
         for payload in object.siblings().iter().flat_map(|sibling| &sibling.payloads) {
             let Some(value) = &payload.value else { continue };
-            let terms = Terms::of(&self.paths, value, payload.content_type.as_deref()).unwrap_or_default();
-            skipped.values += u64::from(terms.first.is_empty());
-            skipped.elements += terms.skipped_elements;
-            entries.extend(terms.first.iter().map(|first| self.entry(key, first, &terms.others)));
+            let rows = self.rows(value, payload.content_type.as_deref(), skipped);
+            entries.extend(rows.iter().map(|row| self.entry(key, row)));
         }
         entries
     }
 
-    pub(super) fn entry(&self, key: &[u8], first: &Term<'_>, others: &[Term<'_>]) -> Vec<u8> {
+    pub(crate) fn rows(&self, value: &[u8], content_type: Option<&str>, skipped: &mut Skipped) -> Vec<Row> {
+        Rows::of(&self.paths, self.version, value, content_type, skipped)
+    }
+
+    pub(super) fn entry(&self, key: &[u8], row: &Row) -> Vec<u8> {
         let mut entry = Vec::with_capacity(64 + key.len());
         self.encode_group(key, &mut entry);
-        first.encode(&mut entry);
-        others.iter().for_each(|term| term.encode(&mut entry));
+        row.0.iter().for_each(|term| entry.extend_from_slice(&term.bytes));
         entry.extend_from_slice(key);
         entry
     }
@@ -67,33 +63,13 @@ impl EntryCodec {
 
     /// Returns whether an entry of an object's key belongs to one of its values.
     pub(crate) fn has_entry(&self, object: &Object, entry: &[u8]) -> bool {
-        let mut payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
-        payloads.any(|payload| {
-            payload
-                .value
-                .as_ref()
-                .is_some_and(|value| self.terms_at(entry, value, payload.content_type.as_deref()).is_some())
+        let terms = self.after_group(entry).unwrap_or_default();
+        let is_its_row =
+            |row: &Row| row.0.iter().try_fold(terms, |rest, term| rest.strip_prefix(&term.bytes[..])).is_some();
+        object.siblings().iter().flat_map(|sibling| &sibling.payloads).any(|payload| {
+            let value = payload.value.as_deref().unwrap_or_default();
+            self.rows(value, payload.content_type.as_deref(), &mut Skipped::default()).iter().any(is_its_row)
         })
-    }
-
-    /// Returns the terms with which a value has this entry of its key, if it does.
-    pub(super) fn terms_at<'a>(
-        &self,
-        entry: &[u8],
-        value: &'a [u8],
-        content_type: Option<&str>,
-    ) -> Option<Vec<Term<'a>>> {
-        let wanted = self.after_group(entry)?;
-        let Terms { first, mut others, .. } = Terms::of(&self.paths, value, content_type)?;
-        let mut encoded = Vec::with_capacity(wanted.len());
-        let first = first.into_iter().find(|term| {
-            encoded.clear();
-            term.encode(&mut encoded);
-            wanted.starts_with(&encoded)
-        })?;
-        others.iter().for_each(|term| term.encode(&mut encoded));
-        others.insert(0, first);
-        wanted.starts_with(&encoded).then_some(others)
     }
 
     fn after_group<'a>(&self, entry: &'a [u8]) -> Option<&'a [u8]> {

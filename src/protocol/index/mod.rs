@@ -14,7 +14,7 @@ mod tests;
 pub(crate) use bounds::QueryBounds;
 #[cfg(feature = "http")]
 pub(crate) use bounds::parse_operand;
-pub(crate) use entry::{EntryCodec, MAX_ENTRY_BYTES, Skipped};
-pub(crate) use extract::MAX_ELEMENTS;
-pub(crate) use spec::{IndexError, IndexId, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
+pub(crate) use entry::{EntryCodec, MAX_ENTRY_BYTES};
+pub(crate) use extract::{MAX_ELEMENTS, Row, Skipped};
+pub(crate) use spec::{IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
 pub use spec::{IndexScope, IndexSpec};

@@ -9,6 +9,8 @@ use thiserror::Error;
 pub(crate) const MAX_PER_BUCKET: usize = 8;
 pub(crate) const MAX_PER_CLUSTER: usize = 256;
 pub(super) const MAX_FIELDS: usize = 4;
+/// The part of a pointer that stands for each element of an array.
+pub(super) const WILDCARD: &str = "*";
 const MAX_NAME_BYTES: usize = 64;
 const MAX_POINTER_BYTES: usize = 255;
 /// A write parses the value once for each level of a field.
@@ -17,6 +19,16 @@ const MAX_POINTER_LEVELS: usize = 16;
 /// The identity of an index within one generation of its bucket. It is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct IndexId(pub(crate) u64);
+
+/// The rules by which an index derives its entries. An index keeps the version with which it was created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum IndexVersion {
+    /// The rules of release 0.6.0: only the first field may be an array, and `*` is an ordinary name.
+    #[default]
+    V1 = 1,
+    /// Any field may be an array or lie within one, and a value loses its entries when it expires.
+    V2 = 2,
+}
 
 /// The keys that one query of an index covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -35,7 +47,7 @@ pub enum IndexScope {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct IndexSpec {
-    /// One to four JSON Pointers, such as `/status` or `/address/city`. Only the first field may be an array.
+    /// One to four JSON Pointers, such as `/status`, `/address/city` or `/items/*/sku`. Together they may use one array.
     pub fields: Vec<String>,
     /// The keys that one query covers.
     #[serde(default)]
@@ -53,6 +65,10 @@ impl IndexSpec {
     #[must_use]
     pub fn within_group(self) -> Self {
         Self { scope: IndexScope::Group, ..self }
+    }
+
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.fields.iter().flat_map(|field| field.split('/')).any(|name| name == WILDCARD)
     }
 
     pub(crate) fn check(&self) -> Result<(), IndexError> {
@@ -124,9 +140,11 @@ pub(crate) enum IndexError {
     Operand { parameter: &'static str, operand: String },
     #[error("the query has conditions on {conditions} fields, but the index has only {spec}")]
     TooManyConditions { conditions: usize, spec: IndexSpec },
-    #[error("from and below must have the same type")]
+    #[error("from, below, through and begins_with apply to one field, and must have the same type")]
     MixedTypes,
-    #[error("from is greater than below; from is the lower bound, also with reverse")]
+    #[error("below and through are both upper bounds; give only one")]
+    TwoUpperBounds,
+    #[error("from is greater than below or through; from is the lower bound, also with reverse")]
     Inverted,
     #[error("start and end do not apply to an index; bound its fields with from and below")]
     KeyBounds,

@@ -13,7 +13,7 @@ use serde_json::Value;
 const NULL: u8 = 1;
 const BOOLEAN: u8 = 2;
 const NUMBER: u8 = 3;
-const STRING: u8 = 4;
+pub(super) const STRING: u8 = 4;
 
 /// Bytes of a string that decide its order.
 const CUT: usize = 256;
@@ -117,10 +117,7 @@ impl<'a> Term<'a> {
                 out.extend((remainder ^ i16::MIN).to_be_bytes());
             }
             Self::String(text) => {
-                for byte in text.bytes().take(CUT) {
-                    out.push(byte);
-                    out.extend((byte == 0).then_some(ESCAPED_ZERO));
-                }
+                encode_text(text, out);
                 out.extend([0, if text.len() > CUT { HASHED } else { WHOLE }]);
             }
         }
@@ -131,6 +128,14 @@ impl<'a> Term<'a> {
             Self::String(text) if text.len() > CUT => Some(text),
             _ => None,
         }
+    }
+}
+
+/// Appends the bytes that follow the tag in every string that begins with `text`.
+pub(super) fn encode_text(text: &str, out: &mut Vec<u8>) {
+    for byte in text.bytes().take(CUT) {
+        out.push(byte);
+        out.extend((byte == 0).then_some(ESCAPED_ZERO));
     }
 }
 

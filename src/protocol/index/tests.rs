@@ -1,6 +1,5 @@
 use serde_json::{Value, json};
 
-use super::extract::Terms;
 use super::term::{Term, skip_term};
 use super::*;
 use crate::protocol::types::IndexQuery;
@@ -13,10 +12,19 @@ fn encoded(json: &str) -> Vec<u8> {
 
 /// Returns the terms of each row that `query` finds in one value.
 fn rows(fields: &[&str], query: &IndexQuery, value: &str) -> Value {
-    let bounds = QueryBounds::new(&IndexSpec::new(fields.iter().copied()), None, query, b"", false).unwrap();
-    let terms = Terms::of(&bounds.codec.paths, value.as_bytes(), None).unwrap_or_default();
-    let entries = terms.first.iter().map(|first| bounds.codec.entry(b"\xFFkey", first, &terms.others));
-    entries.filter_map(|entry| bounds.match_at(&entry.into(), value.as_bytes(), None)).collect()
+    rows_in(IndexVersion::V2, fields, query, value)
+}
+
+fn rows_in(version: IndexVersion, fields: &[&str], query: &IndexQuery, value: &str) -> Value {
+    let bounds = QueryBounds::new(&IndexSpec::new(fields.iter().copied()), version, None, query, b"", false).unwrap();
+    bounds.matches(b"\xFFkey", value.as_bytes(), None).iter().map(|(_, row)| row.to_json()).collect()
+}
+
+fn skipped(field: &str, value: &Value, content_type: Option<&str>) -> Skipped {
+    let mut skipped = Skipped::default();
+    let codec = EntryCodec::new(&IndexSpec::new([field]), IndexVersion::V2, None);
+    codec.rows(value.to_string().as_bytes(), content_type, &mut skipped);
+    skipped
 }
 
 #[test]
@@ -48,9 +56,9 @@ fn spellings_of_one_value_are_one_term() {
 #[test]
 fn entry_format_is_stable() {
     let spec = IndexSpec::new(["/a", "/b", "/c", "/d"]).within_group();
-    let codec = EntryCodec::new(&spec, Some(b':'));
-    let terms = Terms::of(&codec.paths, br#"{"a":"x\u0000","b":1,"c":true,"d":null}"#, None).unwrap();
-    let entry = codec.entry(b":k", &terms.first[0], &terms.others);
+    let codec = EntryCodec::new(&spec, IndexVersion::V1, Some(b':'));
+    let rows = codec.rows(br#"{"a":"x\u0000","b":1,"c":true,"d":null}"#, None, &mut Skipped::default());
+    let entry = codec.entry(b":k", &rows[0]);
     let group = b"\xAF\x13\x49\xB9\xF5\xF9\xA1\xA6";
     assert_eq!(
         entry,
@@ -70,11 +78,38 @@ fn pointers_reach_escaped_names_and_elements() {
 fn value_without_scalar_fields_has_no_row() {
     let deep = "[".repeat(100_000);
     let values = ["", "1", r#"{"a":1}"#, r#"{"a":1,"b":2"#, r#"{"a":1,"b":2} x"#, r#"{"a":{},"b":2}"#];
-    for value in values.into_iter().chain([r#"{"a":1,"b":[2]}"#, r#"{"a":1e999,"b":2}"#, &deep]) {
+    for value in values.into_iter().chain([r#"{"a":[1],"b":[1]}"#, r#"{"a":1e999,"b":2}"#, &deep]) {
         assert_eq!(rows(&["/a", "/b"], &IndexQuery::new("i"), value), json!([]), "{value:.40}");
     }
-    let codec = EntryCodec::new(&IndexSpec::new(["/a"]), None);
-    assert!(Terms::of(&codec.paths, br#"{"a":"1"}"#, Some("application/vnd.quorate.hash+json")).is_none());
+    assert_eq!(skipped("/a", &json!({"a": "1"}), Some("application/vnd.quorate.hash+json")).values, 1);
+}
+
+#[test]
+fn only_version_2_looks_into_arrays_in_any_position() {
+    let value = r#"{"year": 7, "tags": ["x", "y"], "items": [{"sku": 1, "n": [2, 3]}, {"n": 4}, {"sku": 5, "n": 6}]}"#;
+    let all = IndexQuery::new("i");
+    for (fields, expected) in [
+        (&["/year", "/tags"][..], json!([[7, "x"], [7, "y"]])),
+        (&["/tags/*"], json!([["x"], ["y"]])),
+        (&["/items/*/sku", "/year"], json!([[1, 7], [5, 7]])),
+        (&["/items/*/sku", "/items/*/n"], json!([[1, 2], [1, 3], [5, 6]])),
+        (&["/items/*/sku", "/tags"], json!([])),
+    ] {
+        assert_eq!(rows(fields, &all, value), expected, "{fields:?}");
+        assert_eq!(rows_in(IndexVersion::V1, fields, &all, value), json!([]), "{fields:?}");
+    }
+    for version in [IndexVersion::V1, IndexVersion::V2] {
+        assert_eq!(rows_in(version, &["/*"], &all, r#"{"*": [1], "b": 2}"#), json!([[1]]));
+    }
+    assert_eq!(rows(&["/*/a"], &all, r#" [{"a": 1}]"#), json!([[1]]));
+}
+
+#[test]
+fn misspelt_fields_and_long_arrays_are_reported_and_empty_arrays_are_not() {
+    assert_eq!(skipped("/a", &json!({"a": []}), None), Skipped::default());
+    assert_eq!(skipped("/a/*/c", &json!({"a": [{"b": 1}]}), None), Skipped { values: 1, truncated: 0, elements: 1 });
+    let nested = json!({"a": vec![json!({"b": vec![0; 600]}); 2]});
+    assert_eq!(skipped("/a/*/b", &nested, None), Skipped { values: 0, truncated: 1, elements: 200 });
 }
 
 #[test]
@@ -95,7 +130,12 @@ fn long_strings_match_by_all_their_bytes() {
     let long = |end: &str| "x".repeat(300) + end;
     let value = json!({"a": [long("a"), long("b"), long("c")]}).to_string();
     let query = || IndexQuery::new("i");
-    for query in [query().equal_to(long("b")), query().at_least(long("b")).below(long("c"))] {
+    for query in [
+        query().equal_to(long("b")),
+        query().at_least(long("b")).below(long("c")),
+        query().at_least(long("b")).at_most(long("b")),
+        query().begins_with(long("b")),
+    ] {
         assert_eq!(rows(&["/a"], &query, &value), json!([[long("b")]]));
     }
 }
@@ -106,10 +146,13 @@ fn errors_name_the_bad_field_or_operand() {
         let error = IndexSpec::new([field]).check().unwrap_err();
         assert!(error.to_string().contains(&format!("{field:?}")), "{error}");
     }
-    let error = |query| QueryBounds::new(&IndexSpec::new(["/a"]), None, &query, b"", false).unwrap_err();
+    let error =
+        |query| QueryBounds::new(&IndexSpec::new(["/a"]), IndexVersion::V2, None, &query, b"", false).unwrap_err();
     let query = || IndexQuery::new("i");
     assert_eq!(error(query().below(json!([1]))), IndexError::Operand { parameter: "below", operand: "[1]".into() });
     assert_eq!(error(query().at_least(1).below("2")), IndexError::MixedTypes);
+    assert_eq!(error(query().at_most(1).begins_with("2")), IndexError::MixedTypes);
+    assert_eq!(error(query().at_most(1).below(2)), IndexError::TwoUpperBounds);
     assert_eq!(error(query().at_least(2).below(1)), IndexError::Inverted);
     assert!(matches!(error(query().equal_to(1).below(1)), IndexError::TooManyConditions { conditions: 2, .. }));
 }

@@ -14,7 +14,7 @@ use super::{
     BucketSettings, Grid, Index, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release,
     Role,
 };
-use crate::protocol::index::{IndexId, IndexScope, IndexSpec, MAX_PER_CLUSTER, check_name};
+use crate::protocol::index::{IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_CLUSTER, check_name};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId, Wall};
 
 const FORMAT: u8 = 1;
@@ -26,7 +26,8 @@ const FORMAT_WITH_TRANSACTIONS: u8 = 3;
 /// The same encoding, for a layout with a bucket that has only listed regions, or left a region while it was empty.
 const FORMAT_WITH_EXCLUSIONS: u8 = 4;
 /// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
-/// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields.
+/// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields. An index of
+/// version 2 adds 2 to its scope, and needs release 0.7.
 const FORMAT_WITH_TRAILER: u8 = 5;
 /// As format 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
 const FORMAT_OF_FLEET: u8 = 6;
@@ -153,13 +154,15 @@ fn put_replica_counts(out: &mut BytesMut, settings: &BucketSettings) {
     }
 }
 
-fn put_index(out: &mut BytesMut, Index { bucket, name, id, spec }: &Index) {
+fn put_index(out: &mut BytesMut, Index { bucket, name, id, spec, version }: &Index) {
     put_text(out, bucket.as_str());
     put_text(out, name);
     out.put_u64(id.0);
-    out.put_u8(match spec.scope {
-        IndexScope::Bucket => 0,
-        IndexScope::Group => 1,
+    out.put_u8(match (version, spec.scope) {
+        (IndexVersion::V1, IndexScope::Bucket) => 0,
+        (IndexVersion::V1, IndexScope::Group) => 1,
+        (IndexVersion::V2, IndexScope::Bucket) => 2,
+        (IndexVersion::V2, IndexScope::Group) => 3,
     });
     out.put_u8(u8::try_from(spec.fields.len()).unwrap_or(u8::MAX));
     spec.fields.iter().for_each(|field| put_text(out, field));
@@ -305,7 +308,10 @@ impl<'a> Reader<'a> {
         let fleet = (format >= FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
         let loss_scope = (format == FORMAT_WITH_LOSS_SCOPE).then(|| self.loss_scope(q)).transpose()?;
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
-        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes })
+        let trailer =
+            Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes };
+        let is_canonical = trailer.release_for_indexes() <= Some(lowest_release);
+        if is_canonical { Ok(trailer) } else { Err(LayoutError::Unreadable("lowest release")) }
     }
 
     fn indexes(&mut self) -> Result<Vec<Index>, LayoutError> {
@@ -320,15 +326,17 @@ impl<'a> Reader<'a> {
             Bucket::new(&self.text("index's bucket")?).map_err(|_| LayoutError::Unreadable("index's bucket"))?;
         let name = self.text("index's name")?;
         let id = IndexId(self.u64()?);
-        let scope = match self.u8()? {
-            0 => IndexScope::Bucket,
-            1 => IndexScope::Group,
+        let (version, scope) = match self.u8()? {
+            0 => (IndexVersion::V1, IndexScope::Bucket),
+            1 => (IndexVersion::V1, IndexScope::Group),
+            2 => (IndexVersion::V2, IndexScope::Bucket),
+            3 => (IndexVersion::V2, IndexScope::Group),
             _ => return Err(LayoutError::Unreadable("index's scope")),
         };
         let fields = (0..self.u8()?).map(|_| self.text("index's field")).collect::<Result<_, _>>()?;
         let spec = IndexSpec { fields, scope };
         check_name(&name).and_then(|()| spec.check()).map_err(|error| LayoutError::Unsound(error.to_string()))?;
-        Ok(Index { bucket, name, id, spec })
+        Ok(Index { bucket, name, id, spec, version })
     }
 
     fn fleet(&mut self) -> Result<FleetState, LayoutError> {

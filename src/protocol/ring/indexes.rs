@@ -2,7 +2,9 @@
 
 use super::trailer::Trailer;
 use super::{BucketKind, Layout, LayoutError, LayoutSpec, change};
-use crate::protocol::index::{IndexError, IndexId, IndexScope, IndexSpec, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
+use crate::protocol::index::{
+    IndexError, IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name,
+};
 use crate::protocol::types::Bucket;
 
 /// A secondary index of a bucket's current generation.
@@ -12,6 +14,7 @@ pub(crate) struct Index {
     pub(crate) name: String,
     pub(crate) id: IndexId,
     pub(crate) spec: IndexSpec,
+    pub(crate) version: IndexVersion,
 }
 
 impl Index {
@@ -46,7 +49,7 @@ impl Layout {
         all.binary_search_by(|index| index.sort_key().cmp(&(bucket, name))).ok().map(|at| &all[at])
     }
 
-    /// Validates an index that this layout's successor would add. Returns `None` if it exists already.
+    /// Validates an index that this layout's successor would add, and gives it version 1. Returns `None` if it exists already.
     pub(crate) fn new_index(&self, bucket: &Bucket, name: &str, spec: &IndexSpec) -> Result<Option<Index>, IndexError> {
         check_name(name)?;
         spec.check()?;
@@ -66,7 +69,13 @@ impl Layout {
             return Err(IndexError::TooMany);
         }
         let id = self.next_index_id(bucket, name);
-        Ok(Some(Index { bucket: bucket.clone(), name: name.to_owned(), id, spec: spec.clone() }))
+        Ok(Some(Index {
+            bucket: bucket.clone(),
+            name: name.to_owned(),
+            id,
+            spec: spec.clone(),
+            version: IndexVersion::V1,
+        }))
     }
 
     /// Builds the successor with changed indexes, which starts format version 5 if necessary.
@@ -134,6 +143,16 @@ mod tests {
         assert_eq!(encoded[0], 5);
         assert!(encoded.ends_with(&[&b"\0\0\0\x01\x01b\x01i"[..], &id, b"\0\x01\x02/f"].concat()));
         assert_eq!(Layout::decode(&encoded).unwrap().indexes(), layout.indexes());
+    }
+
+    #[test]
+    fn index_of_version_2_rules_out_release_0_6_even_after_its_drop() {
+        let first = with_index(founded(&[1, 2, 3]).newest());
+        assert_eq!(first.lowest_release(), Some(Release::TRAILERS));
+        let second = first.change_indexes(|all| all[0].version = IndexVersion::V2).unwrap();
+        assert!(second.encode().ends_with(b"\x02\x01\x02/f"));
+        assert_eq!(Layout::decode(&second.encode()).unwrap().indexes(), second.indexes());
+        assert_eq!(second.change_indexes(Vec::clear).unwrap().lowest_release(), Some(Release(0, 7)));
     }
 
     #[test]

@@ -227,7 +227,12 @@ impl Layout {
         Self::with_trailer(spec, None)
     }
 
-    pub(super) fn with_trailer(spec: LayoutSpec, trailer: Option<Trailer>) -> Result<Self, LayoutError> {
+    pub(super) fn with_trailer(spec: LayoutSpec, mut trailer: Option<Trailer>) -> Result<Self, LayoutError> {
+        if let Some(trailer) = &mut trailer
+            && let Some(needed) = trailer.release_for_indexes()
+        {
+            trailer.lowest_release = trailer.lowest_release.max(needed);
+        }
         let grid = Grid::new(spec.q)?;
         validate_spec(&spec, trailer.as_ref().map_or(&BTreeSet::new(), |trailer| &trailer.non_voters))?;
         let hash = LayoutHash(*blake3::hash(&codec::encode(&spec, trailer.as_ref())).as_bytes());

@@ -13,6 +13,8 @@ impl Release {
     pub(crate) const TRAILERS: Self = Self(0, 6);
     /// The first release that reads a layout in which a loss closes only a part of a fleet's stores.
     pub(crate) const LOSS_SCOPES: Self = Self(0, 7);
+    /// The first release that reads a layout with an index of version 2.
+    pub(crate) const INDEX_VERSION_2: Self = Self(0, 7);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

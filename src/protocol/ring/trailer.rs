@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::fleet::{FleetState, LossScope};
 use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release, change};
+use crate::protocol::index::IndexVersion;
 use crate::protocol::types::StoreId;
 
 /// The part of a layout that is not in its [`LayoutSpec`].
@@ -36,6 +37,11 @@ impl Trailer {
             loss_scope: None,
             indexes: Vec::new(),
         }
+    }
+
+    /// Returns the oldest release that can maintain all the indexes.
+    pub(super) fn release_for_indexes(&self) -> Option<Release> {
+        self.indexes.iter().any(|index| index.version != IndexVersion::V1).then_some(Release::INDEX_VERSION_2)
     }
 }
 

@@ -16,13 +16,17 @@ pub struct IndexQuery {
     pub from: Option<Value>,
     /// The exclusive upper bound of the next field.
     pub below: Option<Value>,
+    /// The inclusive upper bound of the next field, in place of `below`.
+    pub through: Option<Value>,
+    /// The start of the next field, which must be a string.
+    pub begins_with: Option<String>,
 }
 
 impl IndexQuery {
     /// Selects all rows of an index.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), eq: Vec::new(), from: None, below: None }
+        Self { name: name.into(), eq: Vec::new(), from: None, below: None, through: None, begins_with: None }
     }
 
     /// Fixes the next leading field.
@@ -42,5 +46,17 @@ impl IndexQuery {
     #[must_use]
     pub fn below(self, bound: impl Into<Value>) -> Self {
         Self { below: Some(bound.into()), ..self }
+    }
+
+    /// Keeps the rows whose first unfixed field has the type of `bound`, and is not above it.
+    #[must_use]
+    pub fn at_most(self, bound: impl Into<Value>) -> Self {
+        Self { through: Some(bound.into()), ..self }
+    }
+
+    /// Keeps the rows whose first unfixed field is a string that begins with `start`.
+    #[must_use]
+    pub fn begins_with(self, start: impl Into<String>) -> Self {
+        Self { begins_with: Some(start.into()), ..self }
     }
 }

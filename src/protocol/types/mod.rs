@@ -31,7 +31,7 @@ pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LE
 pub(crate) use nearest::closest;
 pub use nearest::nearest;
 pub use range::ListRange;
-pub(crate) use range::prefix_end;
+pub(crate) use range::{PageSize, prefix_end};
 pub use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};

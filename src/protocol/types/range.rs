@@ -34,6 +34,18 @@ pub struct ListRange {
     pub index: Option<Box<IndexQuery>>,
     /// Whether the node reads, and so repairs, each key that only some replicas have deleted.
     pub(crate) repairs_deletes: bool,
+    pub(crate) page_size: PageSize,
+}
+
+/// The memory that a caller has set aside for a page of a query.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP server reserves memory"))]
+pub(crate) enum PageSize {
+    /// The node tries a small first page, and then a large one.
+    #[default]
+    Any,
+    Small,
+    Large,
 }
 
 impl ListRange {

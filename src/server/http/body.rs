@@ -41,6 +41,16 @@ pub(super) async fn read_json<T: DeserializeOwned>(api: &Api, headers: &HeaderMa
     parse_object(if bytes.is_empty() { &b"{}"[..] } else { without_bom(&bytes) }, usize::MAX)
 }
 
+/// Refuses a body that may hold options, as `curl -d` sends them. A deletion that ignored one could delete too much.
+pub(super) async fn refuse_options(api: &Api, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
+    match read_bounded(api, headers, body, SMALL_BODY_BYTES).await? {
+        Some((bytes, _)) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),
+        _ => {
+            Err(Problem::bad_parameter("this request takes no body; put its parameters in the URL, as `curl -G` does"))
+        }
+    }
+}
+
 /// Reads the body of a `PATCH`, which may hold a value of `max_value` bytes.
 pub(super) async fn read_update<'a>(
     api: &'a Api,

@@ -90,7 +90,8 @@ fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
 }
 
 fn page_schema(generator: &mut SchemaGenerator) -> Schema {
-    let forms = [schema::<RangePageDocument>, schema::<CompactPage<'_>>].map(|of| of(generator));
+    let forms =
+        [schema::<RangePageDocument>, schema::<CompactPage<'_>>, schema::<lists::KeyCount>].map(|of| of(generator));
     json_schema!({"anyOf": forms})
 }
 
@@ -302,7 +303,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets",
         id: "listBuckets",
         requires: Requirement::AnyToken,
-        description: "List the configured buckets, and with `all=true` also those that only have data",
+        description: "List the configured buckets, and with `all=true` also those that only have data or indexes",
         parameters: &["timeout", "all", "statistics"],
         answers: &[ok(&[json_of::<BucketList>()])],
         problems: &[BUCKET],

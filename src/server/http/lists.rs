@@ -1,4 +1,4 @@
-//! Handler for `/v1/buckets/{bucket}/keys`: one JSON page, or all keys streamed as NDJSON.
+//! Handler for `/v1/buckets/{bucket}/keys`: one JSON page, a count, or all keys streamed as NDJSON.
 //!
 //! The stream fetches pages only as the client reads, and stops on disconnect. Its last line is a trailer with the
 //! resume cursor and any gaps. A stream without a trailer was truncated.
@@ -10,6 +10,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
 use http::Method;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::api::Api;
@@ -24,14 +25,19 @@ use crate::kv::ErrorReason;
 use crate::kv::usage::MIN_RETRY_DELAY;
 use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
-use crate::kv::{Error, GapsSeen, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
-use crate::protocol::types::Bucket;
+use crate::kv::{Error, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
+use crate::platform::request::Continuation;
+use crate::protocol::types::{Bucket, PageSize};
 use crate::server::listener::response_budget::Reservation;
 
 pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket) = (call.api, call.bucket()?);
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
-    let (options, limit) = call.query.list_options(by_line)?;
+    let is_count = call.query.boolean("count")?.unwrap_or(false);
+    let (options, limit) = call.query.list_options(by_line || is_count)?;
+    if is_count && options.values {
+        return Err(Problem::bad_parameter("a count has no values; remove count or values"));
+    }
     let range = ListRange { repairs_deletes: repairs_deletes(&call.parts.headers)?, ..call.query.list_range()? };
     api.wait_for_settings(&bucket).await?;
     // A query or a range within one group is a read like any other, so it has the bucket's level.
@@ -42,6 +48,10 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let to_head = call.parts.method == Method::HEAD;
     let begun = call.begun;
     drop(call);
+    if is_count {
+        let count = count(api, &bucket, &range, options, limit.unwrap_or(u64::MAX)).await;
+        return explain::json(api, begun, &count.map_err(Problem::of_read)?);
+    }
     let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
         return match is_compact {
@@ -67,6 +77,42 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     Ok(answer)
 }
 
+/// The number of keys in a list, or of rows in a query.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct KeyCount {
+    /// The number that this request has counted.
+    count: u64,
+    /// Null if the count is complete. Otherwise repeat the request with this cursor, and add up the counts.
+    cursor: Option<ListCursor>,
+}
+
+/// Counts pages until the list ends, the count reaches `limit`, or half the timeout has passed.
+async fn count(
+    api: &Api,
+    bucket: &Bucket,
+    range: &ListRange,
+    mut options: ListOptions,
+    limit: u64,
+) -> Result<KeyCount, Error> {
+    let began = api.env.clock.now();
+    let timeout = options.timeout;
+    let mut count = 0;
+    loop {
+        options.limit = (limit - count).min(MAX_PAGE_KEYS as u64) as usize;
+        let page = match fetch_page(api, bucket, range, &options).await {
+            Err(error) if error.is_rate_limited() && count > 0 => break,
+            fetched => fetched?.0.without_gaps(bucket)?,
+        };
+        count += page.keys.len() as u64;
+        options.cursor = page.cursor;
+        options.timeout = timeout.saturating_sub(api.env.clock.now().since(began));
+        if options.cursor.is_none() || count >= limit || options.timeout < timeout / 2 {
+            break;
+        }
+    }
+    Ok(KeyCount { count, cursor: options.cursor })
+}
+
 fn group_by(api: &Api, bucket: &Bucket) -> Option<char> {
     api.node.bucket_admin()?.group_by(bucket)
 }
@@ -78,10 +124,28 @@ async fn fetch_page<'a>(
     range: &ListRange,
     options: &ListOptions,
 ) -> Result<(RangePage, Reservation<'a>), Error> {
-    let list = |timeout| api.kv.list_range(bucket.clone(), range.clone(), ListOptions { timeout, ..options.clone() });
+    let fetch = |page_size, timeout| {
+        let range = ListRange { page_size, ..range.clone() };
+        let expected = if page_size == PageSize::Small { 0 } else { response_size::expected_of_page(&range, options) };
+        let list =
+            move |timeout| api.kv.list_range(bucket.clone(), range.clone(), ListOptions { timeout, ..options.clone() });
+        api.responses.load(expected, timeout, list, response_size::of_page)
+    };
     let is_small = range.has_small_pages(options, group_by(api, bucket));
-    let expected = if is_small { 0 } else { response_size::expected_of_page(range, options) };
-    api.responses.load(expected, options.timeout, list, response_size::of_page).await
+    // Most queries have a small result, and must not wait for the memory of a large one.
+    let may_be_small = is_small || range.index.is_some() && options.cursor.is_none();
+    if !may_be_small {
+        return fetch(PageSize::Large, options.timeout).await;
+    }
+    let began = api.env.clock.now();
+    let (page, reservation) = fetch(PageSize::Small, options.timeout).await?;
+    let spent = api.env.clock.now().since(began);
+    if is_small || page.cursor.is_none() || page.keys.len() >= options.limit || spent > options.timeout / 4 {
+        return Ok((page, reservation));
+    }
+    drop((page, reservation));
+    let _same_request = Continuation::begin();
+    fetch(PageSize::Large, options.timeout - spent).await
 }
 
 fn document(bucket: &Bucket, page: &RangePage) -> RangePageDocument {

@@ -29,6 +29,9 @@ const MAX_CONTENT_TYPE: usize = 255;
 /// The longest timeout a request may ask for.
 const MAX_TIMEOUT: Duration = RequestLimits::MAX_TIMEOUT;
 
+/// The parameters whose values are compared with the fields of an index.
+const OPERANDS: [&str; 5] = ["eq", "from", "below", "through", "begins_with"];
+
 /// The parameters of one request, decoded.
 pub(super) struct Query<'a>(Vec<(&'static str, Cow<'a, str>)>);
 
@@ -57,7 +60,7 @@ impl<'a> Query<'a> {
                 return Err(Problem::bad_parameter(format!("the parameter {name} is given twice")));
             }
             // `decode_data` decodes these, because a key need not be UTF-8, and `+` differs from `%2B`.
-            let is_data = matches!(*name, "prefix" | "start" | "end" | "eq" | "from" | "below");
+            let is_data = matches!(*name, "prefix" | "start" | "end") || OPERANDS.contains(name);
             let value = if is_data { Cow::Borrowed(raw_value) } else { decode(name, raw_value)? };
             found.push((*name, value));
         }
@@ -169,11 +172,11 @@ impl<'a> Query<'a> {
         number.ok_or_else(|| Problem::bad_parameter(format!("durable must be a number of replicas, got {text:?}")))
     }
 
-    /// Returns the per-page options and the requested limit. For a streamed listing (`lines`), the limit is a total and
+    /// Returns the per-page options and the requested limit. For a stream or a count (`spans_pages`), the limit is a total and
     /// may exceed one page.
-    pub(super) fn list_options(&self, lines: bool) -> Result<(ListOptions, Option<u64>), Problem> {
+    pub(super) fn list_options(&self, spans_pages: bool) -> Result<(ListOptions, Option<u64>), Problem> {
         let default = ListOptions::default();
-        let (prefix, limit) = (self.prefix()?, self.limit(if lines { u64::MAX } else { MAX_PAGE_KEYS as u64 })?);
+        let (prefix, limit) = (self.prefix()?, self.limit(if spans_pages { u64::MAX } else { MAX_PAGE_KEYS as u64 })?);
         let options = ListOptions {
             prefix,
             limit: limit
@@ -223,21 +226,28 @@ impl<'a> Query<'a> {
 
     fn index_query(&self) -> Result<Option<IndexQuery>, Problem> {
         let Some(name) = self.get("index") else {
-            let stray = ["eq", "from", "below"].into_iter().find(|name| self.get(name).is_some());
+            let stray = OPERANDS.into_iter().find(|name| self.get(name).is_some());
             let refusal = |name| format!("{name} needs the parameter index; start and end bound the keys themselves");
             return stray.map_or(Ok(None), |name| Err(Problem::bad_parameter(refusal(name))));
         };
+        let begins_with = self.operands("begins_with")?.pop().map(|operand| match operand {
+            serde_json::Value::String(start) => Ok(start),
+            other => Err(Problem::bad_parameter(format!("begins_with must be a string in double quotes, got {other}"))),
+        });
         Ok(Some(IndexQuery {
             name: name.to_owned(),
             eq: self.operands("eq")?,
             from: self.operands("from")?.pop(),
             below: self.operands("below")?.pop(),
+            through: self.operands("through")?.pop(),
+            begins_with: begins_with.transpose()?,
         }))
     }
 
     fn operands(&self, name: &'static str) -> Result<Vec<serde_json::Value>, Problem> {
         let parse = |raw: &str| {
-            let bytes = decode_data(name, raw)?;
+            // An operand's quotes need an encoder, and most encoders write a space as `+`.
+            let bytes = decode_data(name, &raw.replace('+', "%20"))?;
             let json = str::from_utf8(&bytes).map_err(|_| Problem::bad_parameter(format!("{name} is not UTF-8")))?;
             Ok(parse_operand(name, json).map_err(Error::from)?)
         };

@@ -77,8 +77,9 @@ pub(super) const fn expected_of_page(range: &ListRange, options: &ListOptions) -
     if options.values || range.index.is_some() { base64_size(LIST_BYTES) } else { 0 }
 }
 
-/// Returns a function that adds each result of a batch to `reservation`, and refuses a read that does not fit.
-pub(super) fn limit_batch(reservation: &mut Reservation<'_>) -> impl FnMut(&mut BatchResult) {
+/// Returns a function that adds each result of a batch to `reservation`, and refuses a read that does not fit. The
+/// function returns false once the result of a write has exceeded the budget.
+pub(super) fn limit_batch(reservation: &mut Reservation<'_>) -> impl FnMut(&mut BatchResult) -> bool {
     let mut total = 0;
     move |result| {
         let size = match result {
@@ -90,12 +91,15 @@ pub(super) fn limit_batch(reservation: &mut Reservation<'_>) -> impl FnMut(&mut 
             _ if size <= SMALL_RESULT_BYTES => {}
             BatchResult::Wrote(_) => {
                 total += size;
+                let fits = reservation.try_grow(total);
                 reservation.force(total);
+                return fits;
             }
             _ => match reservation.grow_to(total + size) {
                 Ok(()) => total += size,
                 Err(refusal) => *result = BatchResult::Read(Err(refusal)),
             },
         }
+        true
     }
 }

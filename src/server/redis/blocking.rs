@@ -15,6 +15,7 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::database::Database;
 use super::failure::Failure;
+use super::outage::run_attempt;
 use super::server::Server;
 use super::session::{Call, Session};
 use crate::datatypes::redis::{Demand, Probe, Reply, Wait};
@@ -204,7 +205,8 @@ async fn run_once(
     failing_since: &mut Option<Mono>,
 ) -> Result<Option<Reply>, Failure> {
     let began = session.server.env.clock.now();
-    let result = async { without_retries(session).await?.run_blocking(call.clone()).await }.await;
+    let attempt = async { without_retries(session).await?.run_blocking(call.clone()).await };
+    let result = run_attempt(failing_since.is_some(), attempt).await;
     if session.server.node.is_draining() && result.is_err() {
         return result.map(Some);
     }

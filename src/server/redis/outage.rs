@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
@@ -19,6 +20,7 @@ use super::output::Output;
 use super::server::Server;
 use super::session::Session;
 use crate::datatypes::redis::Reply;
+use crate::platform::request::RequestContext;
 use crate::protocol::pacing::Backoff;
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(10), cap: Duration::from_millis(250) };
@@ -75,6 +77,15 @@ pub(super) async fn until_abandoned(server: &Server, client: &Client, grace: Dur
     }
 }
 
+/// Runs one attempt at an operation. The metrics count its first failure, and not those of its retries.
+pub(super) fn run_attempt<F: Future>(is_retry: bool, attempt: F) -> impl Future<Output = F::Output> {
+    if is_retry {
+        Either::Left(Box::pin(RequestContext { is_retry, ..RequestContext::current() }.scope(attempt)))
+    } else {
+        Either::Right(attempt)
+    }
+}
+
 /// Repeats `attempt` for up to `time`, while it fails without effect and the client is connected. It is given the time that has passed.
 pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     server: &Server,
@@ -87,7 +98,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     let mut elapsed = Duration::ZERO;
     let mut retries = 0;
     loop {
-        let cause = match attempt(elapsed).await {
+        let cause = match run_attempt(retries > 0, attempt(elapsed)).await {
             Err(Failure::TryAgain(cause)) => cause,
             result => return result,
         };

@@ -163,6 +163,15 @@ async fn query_has_a_long_run_of_deleted_entries_compacted() {
         assert!(running.store.plan_for_scans().is_some());
     }
 
+    let entries = running.entries();
+    let mut scan = running.store.rocks.scan(Keyspace::Meta, Bound::Included(b"~index/"), Bound::Excluded(b"~index0"));
+    assert!(scan.next().is_some());
+    merge(&running.node, "large", 2, 2, document(0, 0)).await;
+    assert!(
+        scan.map(|row| row.unwrap().0).eq(entries.into_iter().skip(1)),
+        "a scan reads one state, also after the run"
+    );
+
     query(ListRange::default()).await;
     running.steer("compaction", WorkerCommand::Resume);
     until("the run is compacted", async || running.node.steer("compaction", WorkerCommand::Resume).unwrap().runs > 0)
@@ -200,11 +209,13 @@ async fn large_arrays_are_indexed_and_removed_in_short_commits() {
     check(&source, "the deletes end", ARRAYS).await;
 
     source.steer("expiry", WorkerCommand::Pause);
+    source.steer("indexes", WorkerCommand::Pause);
     let expired = Payload { expires_at: Some(LONG_AGO), ..array };
     let write = |key| merge(&source.node, "large", key, 0, expired.clone());
     futures_util::future::join_all((ARRAYS..2 * ARRAYS).map(write)).await;
     check(&source, "the writes end", 2 * ARRAYS).await;
     source.steer("expiry", WorkerCommand::Resume);
+    source.steer("indexes", WorkerCommand::Resume);
     source.remove_due_keys(ARRAYS).await;
     check(&source, "the expiry ends", ARRAYS).await;
 
@@ -214,4 +225,25 @@ async fn large_arrays_are_indexed_and_removed_in_short_commits() {
     joiner.node.replica().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
     check(&joiner, "the deletion ends", 0).await;
     joiner.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tallies_are_counted_again_after_an_earlier_release_has_run() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_documents(10, 0).await;
+    running.create_index().await;
+    running.expect_rows(1, 10).await;
+    let mut outdated = Batch::new();
+    outdated.put(Keyspace::Meta, "index-tallies/run", "old boot");
+    for row in running.store.rocks.scan(Keyspace::Meta, Bound::Included(b"~index-"), Bound::Excluded(b"~index/")) {
+        let (key, tally) = row.unwrap();
+        outdated.put(Keyspace::Meta, key, tally);
+    }
+    running.fill("large", 10..13, value(1)).await;
+    let running = running.stop().await.start_with(|store| _ = store.commit(outdated, Durability::Os).unwrap()).await;
+    running.expect_rows(1, 10).await;
+    let member = async || running.node.indexes(bucket("large"), TIMEOUT).await.unwrap().remove(0).members.remove(0);
+    until("the values are counted", async || member().await.counted).await;
+    assert_eq!(member().await.not_indexed, 3);
+    running.finish().await;
 }

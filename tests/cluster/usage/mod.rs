@@ -25,22 +25,22 @@ use crate::support::server::{Server, pause};
 use crate::support::wait::until;
 
 /// Three nodes with Redis listeners.
-struct Cluster {
-    servers: Vec<Server>,
+pub(crate) struct Cluster {
+    pub(crate) servers: Vec<Server>,
     redis: Vec<String>,
     http: reqwest::Client,
     root: tempfile::TempDir,
 }
 
-struct Response {
-    status: u16,
+pub(crate) struct Response {
+    pub(crate) status: u16,
     headers: HeaderMap,
     /// `Null` unless the body is JSON.
-    body: Value,
+    pub(crate) body: Value,
 }
 
 impl Cluster {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let (mut servers, redis) = (Server::cluster(3, root.path()), free_addresses(3));
         for (server, address) in servers.iter_mut().zip(&redis) {
@@ -51,7 +51,7 @@ impl Cluster {
         Self { servers, redis, http: reqwest::Client::builder().no_proxy().build().unwrap(), root }
     }
 
-    fn set(&mut self, key: &str, value: &str) {
+    pub(crate) fn set(&mut self, key: &str, value: &str) {
         self.servers.iter_mut().for_each(|server| server.set(key, value));
     }
 
@@ -63,7 +63,7 @@ impl Cluster {
         stdout(&created.unwrap()).trim().to_owned()
     }
 
-    async fn start(&mut self) {
+    pub(crate) async fn start(&mut self) {
         self.servers.iter_mut().for_each(Server::start);
         for server in &self.servers {
             server.wait_until_ready().await;
@@ -82,13 +82,13 @@ impl Cluster {
     }
 
     /// Sends a request with a token, which is empty in a cluster without tokens.
-    async fn call(&self, node: usize, token: &str, request: &str, body: impl Into<Vec<u8>>) -> Response {
+    pub(crate) async fn call(&self, node: usize, token: &str, request: &str, body: impl Into<Vec<u8>>) -> Response {
         let bearer = format!("Bearer {token}");
         self.send(node, &[("authorization", &bearer), ("content-type", "application/json")], request, body).await
     }
 
     /// Creates a bucket, once the nodes know each other's releases.
-    async fn create(&self, token: &str, bucket: &str, settings: Value) {
+    pub(crate) async fn create(&self, token: &str, bucket: &str, settings: Value) {
         let request = format!("PUT /v1/buckets/{bucket}");
         until("the bucket is created", async || {
             let response = self.call(0, token, &request, settings.to_string()).await;
@@ -106,12 +106,12 @@ impl Cluster {
     }
 
     /// Returns a client of the first node, with the default retries and idempotency keys.
-    fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let config = ClientConfig::new([format!("http://{}", self.servers[0].client_address())]);
         Client::new(config, Env::real()).unwrap().without_routing()
     }
 
-    async fn connect(&self, node: usize, token: &str) -> Connection {
+    pub(crate) async fn connect(&self, node: usize, token: &str) -> Connection {
         let mut connection = Connection::open(&self.redis[node]).await.unwrap();
         if !token.is_empty() {
             assert_eq!(connection.call(&format!("AUTH {token}")).await, "OK");

@@ -2,11 +2,15 @@
 //!
 //! [`crate::product`] checks their guarantee under faults.
 
+mod expiry;
+mod moving_terms;
 mod progress;
 mod sorted_map;
 
-use quorate::indexes::{IndexKv as _, IndexSpec};
-use quorate::{Bucket, Node};
+use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
+use quorate::listing::{ListOptions, ListRange, RangePage};
+use quorate::sim::cluster::{NodeWrappers, Setup};
+use quorate::{Bucket, Error, Kv as _, Level, Node};
 
 use crate::sloppy::SECOND;
 
@@ -18,4 +22,15 @@ fn bucket() -> Bucket {
 
 async fn create(node: &Node, name: &str, spec: IndexSpec) {
     assert!(node.create_index(bucket(), name.to_owned(), spec, 10 * SECOND).await.unwrap());
+}
+
+/// Returns three nodes without hints, which may have an injected bug.
+fn setup(broken: Option<&'static str>) -> Setup {
+    Setup { wraps: NodeWrappers { broken, ..NodeWrappers::default() }, hints: false, ..Setup::new(1, 3) }
+}
+
+/// Returns the first page of the index `i`.
+async fn first_page(node: &Node, limit: usize) -> Result<RangePage, Error> {
+    let range = ListRange::default().with_index(IndexQuery::new("i"));
+    node.list_range(bucket(), range, ListOptions { r: Level::Quorum, limit, ..ListOptions::default() }).await
 }

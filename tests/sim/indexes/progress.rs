@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate::indexes::{BuildState, IndexKv as _, IndexQuery, IndexSpec, IndexStatus};
-use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::listing::{ListOptions, ListRange};
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
@@ -56,7 +56,7 @@ async fn wait_for(world: &World, condition: impl Fn(&IndexStatus) -> bool) -> In
     }
 }
 
-fn stored_entries(world: &World, machine: usize) -> usize {
+pub(super) fn stored_entries(world: &World, machine: usize) -> usize {
     let node = world.cluster.node(machine).unwrap();
     node.replica().storage().scan(Keyspace::Meta, Included(b"~index/"), Excluded(b"~index0")).count()
 }
@@ -134,7 +134,7 @@ fn build_resumes_after_a_restart_and_keeps_the_writes_behind_its_cursor() {
             let steer = |command| world.cluster.node(2).unwrap().steer("indexes", command).unwrap();
             let slow_reads = |delay| world.cluster.disk(2, |disk| disk.slow_reads(delay));
             put(&world, 0..40, Level::All).await;
-            // A node counts the values that it cannot index, which shows how many it has read since it started.
+            // A metric counts the values that a node cannot index, which shows how many it has read since it started.
             for number in 0..40 {
                 let options = WriteOptions { w: Level::All, ..WriteOptions::default() };
                 let key = id(BUCKET, &format!("text{number}"));
@@ -154,7 +154,12 @@ fn build_resumes_after_a_restart_and_keeps_the_writes_behind_its_cursor() {
             world.cluster.crash(2, death);
             world.revive(2).await;
             let after = wait_for(&world, |status| status.members[2].state == BuildState::Built).await.members.remove(2);
-            assert_eq!(before.not_indexed + after.not_indexed, 40, "{death:?}");
+            assert_eq!(after.not_indexed, 40, "{death:?}");
+            let metrics = world.cluster.node(2).unwrap().metrics_text();
+            assert!(
+                metrics.contains(&format!("index_skipped_values_total {}\n", 40 - before.not_indexed)),
+                "{death:?}"
+            );
             assert_eq!(stored_entries(&world, 2), 60);
             assert_eq!(count(&world, 0, Level::All).await, Ok(60));
         });
@@ -174,6 +179,27 @@ fn node_that_missed_the_creation_never_reports_the_index_as_unknown() {
             let range = ListRange::default().with_index(IndexQuery::new(INDEX));
             let rows = all_pages(&world.cluster.node(2).unwrap(), bucket(), &range, ListOptions::default()).await;
             assert_ne!(rows.err().map(|error| error.code), Some(ErrorCode::NotKnown));
+        });
+    }
+}
+
+#[test]
+fn concurrent_queries_do_not_wait_for_a_paused_replica() {
+    for paused in [1, 2] {
+        sim(1, |time| async move {
+            let world = World::of(time, Setup::new(1, 3)).await;
+            put(&world, 0..20, Level::All).await;
+            create_index(&world).await;
+            time.sleep(5 * SECOND).await;
+            world.cluster.pause(paused);
+            // More queries than the hedge budget allows, for longer than an assignment is shared.
+            for _ in 0..20 {
+                let began = time.now();
+                let counts = futures_util::future::join_all((0..24).map(|_| count(&world, 0, Level::Quorum))).await;
+                assert_eq!(counts, [Ok(20); 24]);
+                assert!(time.now() - began < 200_000, "{} simulated µs", time.now() - began);
+                time.sleep(SECOND / 10).await;
+            }
         });
     }
 }

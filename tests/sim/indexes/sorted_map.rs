@@ -40,12 +40,14 @@ const TERMS: [&[&str]; 18] = [
 ];
 /// The terms of each JSON type.
 const TYPES: [Range<Term>; 4] = [0..1, 1..3, 3..11, 11..18];
-const POINTERS: [&str; 2] = ["/a", "/in/b"];
+const POINTERS: [&str; 4] = ["/a", "/in/b", "/items/*/x", "/items/*/y"];
 const GROUPS: [&str; 3] = ["/", "g/", "gg/"];
-const INDEXES: [Index; 4] = [
+const INDEXES: [Index; 6] = [
     Index { name: "a", fields: &[0], is_grouped: false },
     Index { name: "a-b", fields: &[0, 1], is_grouped: false },
     Index { name: "b-a", fields: &[1, 0], is_grouped: false },
+    Index { name: "a-x", fields: &[0, 2], is_grouped: false },
+    Index { name: "y-x", fields: &[3, 2], is_grouped: false },
     Index { name: "grouped", fields: &[0, 1], is_grouped: true },
 ];
 
@@ -114,6 +116,8 @@ impl Field {
 
 struct Document {
     fields: [Field; 2],
+    /// The `x` and `y` of each element of `items`.
+    items: Vec<[Field; 2]>,
     text: Bytes,
     expires: bool,
 }
@@ -123,26 +127,54 @@ impl Document {
         let mut fields = [Field::random(entropy), Field::random(entropy)];
         let outer = fields[0].to_member(entropy, "a");
         let inner = fields[1].to_member(entropy, "b");
-        let mut text = expand(&format!(r#"{{{outer}, "in": {{{inner}}}, "id": {}}}"#, entropy.u64()));
+        let mut items: Vec<_> =
+            (0..entropy.below(4)).map(|_| [Field::random(entropy), Field::random(entropy)]).collect();
+        let to_element =
+            |[x, y]: &[Field; 2]| format!("{{{}, {}}}", x.to_member(entropy, "x"), y.to_member(entropy, "y"));
+        let elements = items.iter().map(to_element).collect::<Vec<_>>().join(", ");
+        let id = entropy.u64();
+        let mut text = expand(&format!(r#"{{{outer}, "in": {{{inner}}}, "items": [{elements}], "id": {id}}}"#));
         if entropy.chance(0.05) {
             text.pop();
+            items.clear();
             fields = [Field::Missing, Field::Missing];
         }
-        Self { fields, text: text.into(), expires: entropy.chance(0.2) }
+        Self { fields, items, text: text.into(), expires: entropy.chance(0.2) }
     }
 
     /// Returns the terms of each of its rows.
     fn rows(&self, index: Index) -> Vec<Vec<Term>> {
-        let mut rows = vec![Vec::new()];
-        for (position, field) in index.fields.iter().enumerate() {
-            match &self.fields[*field] {
-                Field::Scalar(term) => rows.iter_mut().for_each(|row| row.push(*term)),
-                Field::Array(terms) if position == 0 => rows = terms.iter().map(|term| vec![*term]).collect(),
-                Field::Array(_) | Field::Missing => return Vec::new(),
-            }
+        let outer: Vec<_> = index.fields.iter().filter_map(|field| self.fields.get(*field)).collect();
+        if outer.len() == index.fields.len() {
+            return combine(&outer);
         }
-        rows
+        // `items` is the one array that a row may use.
+        if outer.iter().any(|field| matches!(field, Field::Array(_))) {
+            return Vec::new();
+        }
+        let rows_of = |[x, y]: &[Field; 2]| {
+            let all = [&self.fields[0], &self.fields[1], x, y];
+            combine(&Vec::from_iter(index.fields.iter().map(|field| all[*field])))
+        };
+        self.items.iter().flat_map(rows_of).collect()
     }
+}
+
+/// Returns the rows of some fields, of which one may be an array.
+fn combine(fields: &[&Field]) -> Vec<Vec<Term>> {
+    let mut rows = vec![Vec::new()];
+    let mut has_array = false;
+    for field in fields {
+        match field {
+            Field::Scalar(term) => rows.iter_mut().for_each(|row| row.push(*term)),
+            Field::Array(terms) if !has_array => {
+                has_array = true;
+                rows = terms.iter().map(|term| [&rows[0][..], &[*term]].concat()).collect();
+            }
+            Field::Array(_) | Field::Missing => return Vec::new(),
+        }
+    }
+    rows
 }
 
 #[derive(Debug)]
@@ -151,6 +183,8 @@ struct Query {
     eq: Vec<Term>,
     from: Option<Term>,
     below: Option<Term>,
+    through: Option<Term>,
+    begins_with: Option<String>,
     is_reversed: bool,
     options: ListOptions,
 }
@@ -165,11 +199,16 @@ impl Query {
             true => [pick(entropy, &GROUPS), pick(entropy, &["", "", "k"])].concat(),
             false => pick(entropy, &["", "", "g"]).to_owned(),
         };
+        let upper = sometimes(one.max(other));
+        let is_inclusive = entropy.chance(0.5);
+        let start = pick(entropy, &["", "1", "a", "a\0", "aL", "aLONG", "aLONGL", "é"]);
         Self {
             index,
             eq: (0..fixed).map(|_| any_term(entropy)).collect(),
             from: sometimes(one.min(other)),
-            below: sometimes(one.max(other)),
+            below: upper.filter(|_| !is_inclusive),
+            through: upper.filter(|_| is_inclusive),
+            begins_with: sometimes(one).filter(|term| TYPES[3].contains(term)).map(|_| expand(start)),
             is_reversed: entropy.chance(0.5),
             options: ListOptions {
                 prefix: prefix.into(),
@@ -186,6 +225,11 @@ impl Query {
         terms.starts_with(&self.eq)
             && self.from.is_none_or(|from| (from..type_of(from).end).contains(next()))
             && self.below.is_none_or(|below| (type_of(below).start..below).contains(next()))
+            && self.through.is_none_or(|through| (type_of(through).start..=through).contains(next()))
+            && self
+                .begins_with
+                .as_ref()
+                .is_none_or(|start| to_json(TERMS[*next()][0]).as_str().is_some_and(|text| text.starts_with(start)))
     }
 
     async fn send(&self, kv: &dyn Kv, entropy: &Entropy) -> Vec<Row> {
@@ -194,6 +238,8 @@ impl Query {
         query.eq = self.eq.iter().copied().map(operand).collect();
         query.from = self.from.map(operand);
         query.below = self.below.map(operand);
+        query.through = self.through.map(operand);
+        query.begins_with.clone_from(&self.begins_with);
         let mut range = ListRange::default().with_index(query);
         range.reverse = self.is_reversed;
         let to_row = |key: RangeKey| {
@@ -283,6 +329,7 @@ async fn compare(world: &World, entropy: &Entropy, mode: &str, has_groups: bool)
             rows += expected.len();
         }
     }
+    (0..world.cluster.len()).for_each(|machine| assert_eq!(world.cluster.audit(machine).wrong, [""; 0]));
     rows
 }
 

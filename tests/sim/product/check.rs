@@ -188,7 +188,7 @@ impl Checker<'_> {
             let may_be_stranded =
                 write.reach == Reach::Few || write.call.outcome == Outcome::Unknown || self.has_missed_purge(write);
             read.items.contains(&item)
-                || read.only_term.is_some_and(|term| !terms_of(item).contains(&term))
+                || read.only_terms.as_ref().is_some_and(|terms| !terms_of(item).iter().any(|term| terms.contains(term)))
                 || write.is_delete
                 || write.is_cached
                 || may_be_stranded && self.key.stranded.contains(&item)

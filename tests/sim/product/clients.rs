@@ -200,7 +200,7 @@ pub(super) fn record(
     source: Source,
     siblings: &[SiblingView],
 ) -> Read {
-    let read = Read { call, reach, source, items: items_in(siblings), only_term: None };
+    let read = Read { call, reach, source, items: items_in(siblings), only_terms: None };
     bucket.history.borrow_mut().key(key).reads.push(read.clone());
     read
 }

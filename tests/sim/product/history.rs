@@ -96,8 +96,8 @@ pub(super) struct Read {
     pub(super) source: Source,
     /// In order. An item that was applied twice appears twice.
     pub(super) items: Vec<usize>,
-    /// The term at which a query had no row for the key. That says nothing about items without this term.
-    pub(super) only_term: Option<usize>,
+    /// The terms at which a query had no row for the key. That says nothing about items without these terms.
+    pub(super) only_terms: Option<std::ops::Range<usize>>,
 }
 
 #[derive(Default, Debug)]

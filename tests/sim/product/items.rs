@@ -18,9 +18,18 @@ pub(super) fn terms_of(item: usize) -> [usize; 2] {
     [1, [0, 2, 3][item % 3]]
 }
 
+/// A field that is the same in all documents.
+pub(super) const KIND: &str = "k";
+
+/// Returns a term as a string, which begins with its number.
+pub(super) fn name_of(term: usize) -> String {
+    format!("{term}:")
+}
+
 /// Returns the whole value that carries an item in a bucket with indexes.
 pub(super) fn document(item: usize) -> String {
-    json!({"item": item.to_string(), "terms": terms_of(item)}).to_string()
+    let parts = terms_of(item).map(|term| json!({"name": name_of(term)}));
+    json!({"item": item.to_string(), "terms": terms_of(item), "kind": KIND, "parts": parts}).to_string()
 }
 
 pub(super) fn adding(kind: Kind, id: ObjectId, item: usize) -> WriteRequest {

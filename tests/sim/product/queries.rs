@@ -1,6 +1,7 @@
 //! Creates, drops and queries a bucket's indexes (I-QUERY).
 //!
-//! A row counts as a read of its key. The lack of a row counts as a read that can see only the items with that term.
+//! A row counts as a read of its key. The lack of a row counts as a read that can see only the items with that term. If
+//! the result has one page, the lack of any row counts as a read that can see the items with any of the query's terms.
 
 use std::ops::Range;
 
@@ -8,15 +9,15 @@ use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::listing::{ListOptions, ListRange, RangeKey};
 use quorate::{Error, ErrorCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::clients::{Consistency, KEYS, Listed};
 use super::coverage::Event;
 use super::history::{Call, Reach, Read, Source};
-use super::items::{TERMS, items_in, terms_of};
+use super::items::{KIND, TERMS, items_in, name_of, terms_of};
 use super::plan::{Feature, LENGTH};
 use super::run::{BucketRun, Run};
-use crate::pages::all_pages;
+use crate::pages::pages;
 use crate::sloppy::SECOND;
 use crate::sweep::{pick, up_to};
 
@@ -49,6 +50,30 @@ impl Query {
         }
     }
 
+    /// Returns the last field of a row at `term`.
+    fn operand(&self, term: usize) -> Value {
+        if self.index == GROUP_INDEX { json!(term) } else { json!(name_of(term)) }
+    }
+
+    /// Returns one of the equivalent ways to select the terms. The limit decides which.
+    fn conditions(&self) -> IndexQuery {
+        let Range { start, end } = self.terms;
+        let mut query = IndexQuery::new(self.index);
+        query.eq.extend((self.index == BUCKET_INDEX).then(|| json!(KIND)));
+        match (self.terms.len(), self.limit % 2) {
+            (1, 0) => query.equal_to(self.operand(start)),
+            (1, _) if self.index == BUCKET_INDEX => query.begins_with(start.to_string()),
+            (_, 0) => query.at_least(self.operand(start)).below(self.operand(end)),
+            _ => query.at_least(self.operand(start)).at_most(self.operand(end - 1)),
+        }
+    }
+
+    fn matches(&self, row: &RangeKey, term: usize) -> bool {
+        let items = items_in(row.view.values.iter().flatten());
+        row.term.iter().flatten().last() == Some(&self.operand(term))
+            && items.into_iter().any(|item| terms_of(item).contains(&term))
+    }
+
     /// Sends the query and records its rows. Returns the values for each term and key that could have one.
     pub(super) async fn send(
         &self,
@@ -56,11 +81,7 @@ impl Query {
         machine: usize,
         consistency: Consistency,
     ) -> Result<Listed, Error> {
-        let query = IndexQuery::new(self.index);
-        let mut range = ListRange::default().with_index(match self.terms.len() {
-            1 => query.equal_to(self.terms.start),
-            _ => query.at_least(self.terms.start).below(self.terms.end),
-        });
+        let mut range = ListRange::default().with_index(self.conditions());
         range.reverse = self.is_reversed;
         let options = ListOptions {
             prefix: self.prefix.into(),
@@ -72,24 +93,26 @@ impl Query {
         };
         let name = bucket.plan.name.clone();
         let mut call = bucket.begin(machine);
-        let mut rows = bucket.send(&mut call, async |kv, _| all_pages(&*kv, name, &range, options).await).await?;
+        let pages = bucket.send(&mut call, async |kv, _| pages(&*kv, name, &range, options).await).await?;
+        Ok(self.record(bucket, call, consistency.reach, &pages))
+    }
+
+    fn record(&self, bucket: &BucketRun<'_>, call: Call, reach: Reach, pages: &[Vec<RangeKey>]) -> Listed {
+        let mut rows = pages.concat();
         if self.is_reversed {
             rows.reverse();
         }
-        Ok(self.record(bucket, call, consistency.reach, &rows))
-    }
-
-    fn record(&self, bucket: &BucketRun<'_>, call: Call, reach: Reach, rows: &[RangeKey]) -> Listed {
         let mut history = bucket.history.borrow_mut();
         let source = if self.index == GROUP_INDEX { Source::GroupQuery } else { Source::Query };
         let mut remaining = rows.iter().peekable();
         let mut listed = Listed::new();
         for term in self.terms.clone() {
             for key in KEYS.into_iter().filter(|key| key.starts_with(self.prefix)) {
-                let row = remaining.next_if(|row| *row.view.key.as_bytes() == key && matches(row, term));
+                let row = remaining.next_if(|row| *row.view.key.as_bytes() == key && self.matches(row, term));
                 let siblings = row.and_then(|row| row.view.values.clone()).unwrap_or_default();
-                let only_term = row.is_none().then_some(term);
-                history.key(key).reads.push(Read { call, reach, source, items: items_in(&siblings), only_term });
+                let is_absent = pages.len() == 1 && rows.iter().all(|row| *row.view.key.as_bytes() != key);
+                let only_terms = row.is_none().then(|| if is_absent { self.terms.clone() } else { term..term + 1 });
+                history.key(key).reads.push(Read { call, reach, source, items: items_in(&siblings), only_terms });
                 listed.push(siblings);
             }
         }
@@ -98,19 +121,17 @@ impl Query {
     }
 }
 
-fn matches(row: &RangeKey, term: usize) -> bool {
-    let items = items_in(row.view.values.iter().flatten());
-    row.term == Some(vec![json!(term)]) && items.into_iter().any(|item| terms_of(item).contains(&term))
-}
-
 fn indexes_of(bucket: &BucketRun<'_>) -> &'static [&'static str] {
     if bucket.plan.has(Feature::Groups) { &[BUCKET_INDEX, GROUP_INDEX] } else { &[BUCKET_INDEX] }
 }
 
 /// Returns whether the index is new.
 pub(super) async fn create(bucket: &BucketRun<'_>, machine: usize, index: &str) -> Result<bool, Error> {
-    let spec = IndexSpec::new(["/terms"]);
-    let spec = if index == GROUP_INDEX { spec.within_group() } else { spec };
+    let spec = if index == GROUP_INDEX {
+        IndexSpec::new(["/terms"]).within_group()
+    } else {
+        IndexSpec::new(["/kind", "/parts/*/name"])
+    };
     let name = bucket.plan.name.clone();
     let mut call = bucket.begin(machine);
     bucket.send(&mut call, async |_, node| node.create_index(name, index.to_owned(), spec, 2 * SECOND).await).await

@@ -11,7 +11,7 @@ use super::check::{self, Assumptions, Rule};
 use super::clients::{Consistency, KEYS};
 use super::coverage::Coverage;
 use super::history::{Timing, Write};
-use super::items::{document, terms_of};
+use super::items::{KIND, document, name_of, terms_of};
 use super::operator;
 use super::plan::{BucketPlan, Kind, Plan};
 use super::queries::{self, BUCKET_INDEX, Query};
@@ -43,7 +43,7 @@ fn query_needs_a_quorum() {
 
 #[test]
 fn query_needs_built_indexes() {
-    search(1, bugs::QUERY_USES_UNBUILT_INDEX);
+    search(4, bugs::QUERY_USES_UNBUILT_INDEX);
 }
 
 #[test]
@@ -53,12 +53,12 @@ fn query_needs_every_partition() {
 
 #[test]
 fn row_that_a_reply_lacks_must_be_read() {
-    search(2, bugs::QUERY_IGNORES_SILENCE);
+    search(3, bugs::QUERY_IGNORES_SILENCE);
 }
 
 #[test]
 fn row_whose_digests_differ_must_be_read() {
-    search(4, bugs::RANGE_TRUSTS_ONE_REPLY);
+    search(5, bugs::RANGE_TRUSTS_ONE_REPLY);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn row_that_was_read_must_match_again() {
 
 #[test]
 fn cursor_must_follow_the_last_settled_row() {
-    search(3, bugs::QUERY_CURSOR_SKIPS_ROWS);
+    search(4, bugs::QUERY_CURSOR_SKIPS_ROWS);
 }
 
 /// Runs a script on three nodes and an indexed bucket whose keys have one item each. Returns the first rule broken.
@@ -84,15 +84,15 @@ fn run_script(broken: Option<&'static str>, script: impl AsyncFnOnce(&BucketRun<
         let bucket = BucketRun::new(&run, &plan);
         world.configure(plan.name.as_str(), operator::fixed_settings(&bucket)).await;
         queries::create(&bucket, 0, BUCKET_INDEX).await.unwrap();
-        put_all(&bucket, 0).await;
+        put(&bucket, &KEYS, 0).await;
         Box::pin(script(&bucket)).await;
         let violations = check::violations(&plan, &bucket.history.borrow(), Assumptions::ALL, coverage);
         violations.first().map(|violation| violation.rule)
     })
 }
 
-async fn put_all(bucket: &BucketRun<'_>, item: usize) {
-    for key in KEYS {
+async fn put(bucket: &BucketRun<'_>, keys: &[&'static str], item: usize) {
+    for &key in keys {
         let id = bucket.id(key);
         // An owner does not forward the write, so the newest node gets it only as a replica.
         let mut call = bucket.begin(bucket.run.world.owners(&id).into_iter().min().unwrap());
@@ -109,10 +109,11 @@ async fn put_all(bucket: &BucketRun<'_>, item: usize) {
 fn round_must_end_at_the_last_entry_that_all_replicas_have_scanned() {
     let script = async |bucket: &BucketRun<'_>| {
         bucket.run.world.lose_writes_to(2);
-        put_all(bucket, 1).await;
+        put(bucket, &KEYS[..1], 1).await;
         let kv = bucket.run.cluster.kv(0).unwrap();
-        let value = json!({"terms": Vec::from_iter((1..=1000).map(|step| f64::from(step) / 1024.0 + 2.0))}).to_string();
-        for number in 0..5 {
+        let parts = Vec::from_iter((0..1000).map(|step| json!({"name": format!("{}{step}", name_of(2))})));
+        let value = json!({"kind": KIND, "parts": parts}).to_string();
+        for number in 0..17 {
             kv.put(bucket.id(&format!("other/{number}")), value.clone().into(), WriteOptions::default()).await.unwrap();
         }
         let query = Query { prefix: "a/", is_reversed: true, limit: 1, ..Query::ALL };
@@ -135,7 +136,7 @@ fn reply_must_leave_out_other_partitions() {
         let joiner = admit(world).await;
         complete(world, 4).await;
         world.lose_writes_to(joiner);
-        put_all(bucket, 1).await;
+        put(bucket, &KEYS, 1).await;
         let [_, old_term] = terms_of(0);
         Query { terms: old_term..old_term + 1, ..Query::ALL }.send(bucket, joiner, Consistency::QUORUM).await.unwrap();
     };

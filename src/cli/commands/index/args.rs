@@ -19,6 +19,7 @@ the build. Creating the same index again changes nothing.
 Examples:
   quorate index create orders by-status /status /placed --wait
   quorate index create users by-city /address/city
+  quorate index create orders by-sku '/items/*/sku'
   quorate index create chat by-sender /sender --scope group";
 
 const LIST: &str = "\
@@ -29,8 +30,8 @@ Examples:
   quorate index list orders -o json";
 
 const SHOW: &str = "\
-NOT INDEXED counts the values that were not JSON or lacked a field, among those that the member has built or written
-since it started.
+NOT INDEXED counts the member's values that are not JSON, lack a field, or have two arrays among the fields. TRUNCATED
+counts those of which only the first 1,000 array elements are indexed. A + means that the member is still counting.
 
 Examples:
   quorate index show orders by-status";
@@ -98,7 +99,7 @@ pub(super) struct CreateArgs {
     pub(super) wait: bool,
     #[command(flatten)]
     pub(super) index: NamedArgs,
-    /// One to four JSON Pointers, such as /status or /address/city.
+    /// One to four JSON Pointers, such as /status, /address/city or /items/*/sku.
     #[arg(value_name = "FIELD", required = true)]
     pub(super) fields: Vec<String>,
 }

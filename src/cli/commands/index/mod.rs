@@ -11,11 +11,12 @@ use comfy_table::Cell;
 use super::bucket::parse_bucket;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Failure, OutputStyle, json, note, print, state_cell, table};
+use crate::cli::support::output::{Failure, OutputStyle, json, note, print, size, state_cell, table};
 use crate::client::Client;
 use crate::kv::index::unknown_index_error;
 use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, Kv};
 use crate::platform::env::Env;
+use crate::protocol::index::IndexVersion;
 use crate::protocol::types::Bucket;
 use args::{CreateArgs, IndexCommand, Scope};
 pub(super) use args::{INDEX, IndexArgs};
@@ -138,14 +139,35 @@ fn print_status(status: &IndexStatus, output: Option<Format>) -> Result<(), Fail
     let row = |member: &IndexProgress| {
         let node = Cell::new(&member.node);
         let state = match member.state {
-            BuildState::Unreachable => return vec![node, state_cell("unreachable"), Cell::new("-"), Cell::new("-")],
+            BuildState::Unreachable => {
+                return vec![
+                    node,
+                    state_cell("unreachable"),
+                    Cell::new("-"),
+                    Cell::new("-"),
+                    Cell::new("-"),
+                    Cell::new("-"),
+                ];
+            }
             BuildState::Building => "building",
             BuildState::Built => "built",
         };
-        vec![node, state_cell(state), Cell::new(format!("{}%", member.percent)), Cell::new(member.not_indexed)]
+        let figure = |text: String| Cell::new(if member.counted { text } else { text + "+" });
+        vec![
+            node,
+            state_cell(state),
+            Cell::new(format!("{}%", member.percent)),
+            figure(member.not_indexed.to_string()),
+            figure(member.truncated.to_string()),
+            figure(size(member.bytes)),
+        ]
     };
+    if status.version == IndexVersion::V1 as u32 {
+        note("note: this index has the rules of release 0.6.0, in which only the first field may be an array");
+    }
     let rows = status.members.iter().map(row).collect();
-    let members = table(&["NODE", "STATE", "PROGRESS", "NOT INDEXED"], rows, OutputStyle::stdout());
+    let members =
+        table(&["NODE", "STATE", "PROGRESS", "NOT INDEXED", "TRUNCATED", "SIZE"], rows, OutputStyle::stdout());
     print(format!("{}\n{members}", index_table(std::slice::from_ref(status))).as_bytes())
 }
 

@@ -25,6 +25,13 @@ pub(crate) struct QueryArgs {
     #[arg(long, value_name = "VALUE", requires = "index", conflicts_with_all = ["start", "end"])]
     #[arg(allow_hyphen_values = true)]
     below: Option<String>,
+    /// The highest value of the first field without --eq, in place of --below.
+    #[arg(long, value_name = "VALUE", requires = "index", conflicts_with_all = ["start", "end", "below"])]
+    #[arg(allow_hyphen_values = true)]
+    through: Option<String>,
+    /// The start of the first field without --eq. It matches only strings.
+    #[arg(long, value_name = "TEXT", requires = "index", conflicts_with_all = ["start", "end"])]
+    begins_with: Option<String>,
 }
 
 impl QueryArgs {
@@ -36,7 +43,21 @@ impl QueryArgs {
             eq: self.eq.iter().map(|text| operand("--eq", text)).collect::<Result<_, _>>()?,
             from: self.from.as_deref().map(|text| operand("--from", text)).transpose()?,
             below: self.below.as_deref().map(|text| operand("--below", text)).transpose()?,
+            through: self.through.as_deref().map(|text| operand("--through", text)).transpose()?,
+            begins_with: self.begins_with.clone().map(|text| serde_json::from_str(&text).unwrap_or(text)),
         }))
+    }
+
+    /// Returns advice for an empty result, if an operand that was read as JSON may have been meant as a string.
+    pub(crate) fn hint_at_strings(&self) -> Option<String> {
+        let bounds = [("--from", &self.from), ("--below", &self.below), ("--through", &self.through)];
+        let bounds = bounds.into_iter().filter_map(|(flag, text)| Some((flag, text.as_ref()?)));
+        let mut operands = self.eq.iter().map(|text| ("--eq", text)).chain(bounds);
+        let (flag, text) = operands.find(|(flag, text)| operand(flag, text).is_ok_and(|value| !value.is_string()))?;
+        let text = text.trim();
+        Some(format!(
+            "no rows match; {flag} {text} matches no string, so if the field holds strings, write {flag} '\"{text}\"'"
+        ))
     }
 
     /// Converts the error of a page.

@@ -17,6 +17,7 @@ use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 const SHARING_TIME: Duration = Duration::from_secs(1);
 
 /// A replica that could not list one partition, or any.
+#[derive(Clone, Copy)]
 pub(super) struct Failure {
     pub(super) store: StoreId,
     pub(super) partition: Option<PartitionId>,
@@ -76,6 +77,10 @@ impl Assignment {
             Share { store, partitions: rows.iter().map(|row| first + row.0).collect(), sends_records }
         };
         Ok(Self { shares: assigned.into_iter().map(share).collect(), gaps: cover.gaps(), first, replicas })
+    }
+
+    pub(super) fn stores(&self) -> impl Iterator<Item = StoreId> {
+        self.shares.iter().map(|share| share.store)
     }
 
     pub(super) fn replicas_of(&self, partition: PartitionId) -> Option<usize> {

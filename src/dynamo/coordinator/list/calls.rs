@@ -17,8 +17,8 @@ use crate::platform::transport::messages::lists::{
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::causality::decode_object;
 use crate::protocol::index::IndexId;
-use crate::protocol::quorum::NoVote;
 use crate::protocol::quorum::list::KeyRangeReply;
+use crate::protocol::quorum::{Level, NoVote};
 use crate::protocol::ring::validation::RequestLayouts;
 use crate::protocol::types::{Digest, ListRange, Mono, PartitionId, StoreId, TraceId};
 
@@ -26,8 +26,19 @@ use crate::protocol::types::{Digest, ListRange, Mono, PartitionId, StoreId, Trac
 pub(super) type ListReply = Result<(KeyRangeReply<FoundKey>, Vec<WirePartitionEpochs>), NoVote>;
 
 const MIN_CALL_TIME: Duration = Duration::from_millis(20);
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(5);
 /// Time after which the first attempt at a page replaces a silent replica.
 pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(1);
+
+/// Returns the time after which the `asked` replicas are hedged, and credits the hedge budget.
+pub(super) fn hedge_delay(coordinator: &Coordinator, plan: &ListPlan, asked: &[StoreId]) -> Option<Duration> {
+    let inner = &coordinator.inner;
+    inner.hedges.lock().deposit();
+    // The samples are mostly of single reads, which take less than a page.
+    let slowest = asked.iter().filter_map(|store| inner.peers.p95(*store)).max();
+    let delay = slowest.map_or(plan.timeout / 8, |p95| (2 * p95).max(MIN_HEDGE_DELAY));
+    (plan.r != Level::All).then_some(delay)
+}
 
 /// The time that a replica gets for one request. A slow replica returns the keys that it has read by then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

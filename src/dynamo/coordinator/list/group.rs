@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{CallLimit, ListCall};
+use super::calls::{CallLimit, ListCall, hedge_delay};
 use super::page_digest::PageDigest;
 use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -19,7 +19,7 @@ use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::lists::{List, ListSavings};
 use crate::protocol::quorum::list::{KeyRangeReply, Keys as _, compare};
-use crate::protocol::quorum::{Level, NoVote, Requirement};
+use crate::protocol::quorum::{NoVote, Requirement};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Key, ListRange, Mono, ObjectId, StoreId};
 
@@ -28,7 +28,6 @@ const MAX_SCANNED: usize = 16_384;
 const SCAN_BATCH: (usize, usize) = (256, 4096);
 /// Number of deleted keys that a replica passes without needing another round.
 const SPARE_DEAD_KEYS: u32 = 64;
-const MIN_HEDGE_DELAY: Duration = Duration::from_millis(5);
 
 /// A page of a group's keys or of an index's candidate rows, by position.
 #[derive(Debug)]
@@ -307,13 +306,8 @@ impl<'a> GroupRead<'a> {
 
     /// Returns the time after which another replica is asked too, and credits the hedge budget.
     fn hedge_delay(&self, nearest: &[StoreId]) -> Option<Duration> {
-        let inner = &self.coordinator.inner;
-        inner.hedges.lock().deposit();
         let asked: usize = self.requirement.groups().iter().map(|group| group.need).sum();
-        // The samples are mostly of single reads, which take less than a range.
-        let slowest = nearest.iter().take(asked).filter_map(|store| inner.peers.p95(*store)).max();
-        let delay = slowest.map_or(self.plan.timeout / 8, |p95| (2 * p95).max(MIN_HEDGE_DELAY));
-        (self.plan.r != Level::All).then_some(delay)
+        hedge_delay(self.coordinator, self.plan, &nearest[..asked.min(nearest.len())])
     }
 
     fn ask(

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::assignment::{Assignment, Failure, Share};
-use super::calls::{CallLimit, ListCall};
+use super::calls::{CallLimit, ListCall, hedge_delay};
 use super::{FoundKey, GroupPage, ListPlan, ListRules, PageSlot, is_chosen};
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::coordinator::pending::Pending;
+use crate::dynamo::coordinator::route::Routes;
 use crate::dynamo::coordinator::state::{Coordinator, InFlightSlot, time_left};
 use crate::kv::index::PageQuery;
 use crate::kv::{Error, ErrorCode, Outcome, ReplicaReport, SMALL_PAGE_BYTES};
@@ -30,6 +31,22 @@ use crate::protocol::types::{Bucket, Key, Mono, StoreId};
 const BUILD_WAIT: Duration = Duration::from_secs(1);
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The candidates of one round.
+pub(crate) struct Candidates {
+    pub(crate) page: GroupPage,
+    /// Whether they end because a replica has sent as many rows as it was asked for.
+    pub(crate) is_limited_by_rows: bool,
+}
+
+/// The requests to the replicas of one assignment.
+struct Attempt {
+    assignment: Arc<Assignment>,
+    awaited: Vec<StoreId>,
+    replies: Vec<KeyRangeReply<FoundKey>>,
+    /// The positions at which replies have reached their limit on rows.
+    full_at: Vec<Bytes>,
+}
+
 /// The rounds of requests for one page.
 pub(crate) struct IndexRead<'a> {
     coordinator: &'a Coordinator,
@@ -40,7 +57,7 @@ pub(crate) struct IndexRead<'a> {
     /// Later rounds do not repeat these requests.
     failures: Vec<Failure>,
     _admitted: InFlightSlot,
-    _large_page: Option<PageSlot>,
+    large_page: Option<PageSlot>,
 }
 
 impl<'a> IndexRead<'a> {
@@ -54,14 +71,15 @@ impl<'a> IndexRead<'a> {
             limit: CallLimit::Failover,
             failures: Vec::new(),
             _admitted: coordinator.admit()?,
-            _large_page: (plan.bytes > SMALL_PAGE_BYTES).then(|| coordinator.begin_page()).transpose()?,
+            large_page: None,
             coordinator,
             plan,
             query,
         })
     }
 
-    /// Returns whether `stores` include a quorum at `level` for each of a bucket's partitions.
+    /// Returns whether `stores` include a quorum at `level` for each of a bucket's partitions. A level that is invalid on
+    /// this node, such as `local_quorum` in a region without replicas, counts as `quorum`.
     pub(crate) fn is_possible(
         coordinator: &Coordinator,
         bucket: &Bucket,
@@ -70,15 +88,19 @@ impl<'a> IndexRead<'a> {
     ) -> bool {
         coordinator.routes().is_some_and(|(snapshot, routes)| {
             snapshot.newest().grid().partitions().all(|partition| {
-                let requirement = routes.get(partition, bucket).read_requirement(level);
+                let route = routes.get(partition, bucket);
+                let requirement = route.read_requirement(level).or_else(|_| route.read_requirement(Level::Quorum));
                 requirement.is_ok_and(|requirement| requirement.feasible(|store| stores.contains(&store)).is_ok())
             })
         })
     }
 
-    /// Returns all candidates from `after` to some later position, about `rows` of them.
-    pub(crate) async fn round(&mut self, after: &Bytes, rows: usize) -> Result<GroupPage, Error> {
+    /// Returns all candidates from the start of the page to some later position, within about `rows` and `bytes`.
+    pub(crate) async fn round(&mut self, rows: usize, bytes: usize) -> Result<Candidates, Error> {
         let Self { coordinator, plan, query, .. } = *self;
+        if bytes > SMALL_PAGE_BYTES && self.large_page.is_none() {
+            self.large_page = Some(coordinator.begin_page()?);
+        }
         let env = &coordinator.inner.env;
         loop {
             let (snapshot, routes) = coordinator.member_routes()?;
@@ -101,20 +123,24 @@ impl<'a> IndexRead<'a> {
                 continue;
             }
             let request = |share: &Share| {
-                let (keys, bytes) = reply_limits(rows, plan.bytes, share.partitions.len(), partitions.len());
+                let (keys, bytes) = reply_limits(rows, bytes, share.partitions.len(), partitions.len());
                 List {
                     partitions: share.partitions.clone(),
-                    after: after.clone(),
+                    after: plan.after.clone(),
                     records: share.sends_records,
                     ..plan.request(snapshot.newest().settings(&plan.bucket).generation, keys, bytes)
                 }
             };
-            if let Some(replies) = self.ask(&snapshot, &assignment, request).await {
+            if let Some(Attempt { assignment, replies, full_at, .. }) =
+                self.ask(&snapshot, &routes, assignment, request).await
+            {
                 let page = self.settle(&snapshot, &assignment, replies);
-                if let Some(shared) = shared.filter(|_| recent.is_none()) {
+                if let Some(shared) = shared.filter(|_| recent.is_none_or(|recent| !Arc::ptr_eq(&recent, &assignment)))
+                {
                     shared.insert(plan, env.clock.now(), assignment);
                 }
-                return Ok(page);
+                let is_limited_by_rows = page.upto.as_ref().is_some_and(|upto| full_at.contains(upto));
+                return Ok(Candidates { page, is_limited_by_rows });
             }
             if self.time_left().is_zero() {
                 let detail = "too few replicas answered the query in time; retry with the same cursor";
@@ -142,23 +168,53 @@ impl<'a> IndexRead<'a> {
         group.map(|key| layout.partition_of(bucket, &key).0).map_or(0..layout.grid().q(), |only| only..only + 1)
     }
 
-    /// Returns every assigned replica's reply, or records why some are missing.
+    /// Returns an attempt that has every replica's reply, or records why some are missing. While replicas are silent, it
+    /// also tries an assignment without them.
     async fn ask(
         &mut self,
         snapshot: &Arc<LayoutSnapshot>,
-        assignment: &Assignment,
+        routes: &Routes,
+        assignment: Arc<Assignment>,
         request: impl Fn(&Share) -> List,
-    ) -> Option<Vec<KeyRangeReply<FoundKey>>> {
-        let call =
-            ListCall::new(self.coordinator, self.plan, &self.query.bounds.entries, Arc::clone(snapshot), self.limit)
-                .with_index(self.query.index.id);
-        let calls =
-            assignment.shares.iter().map(|share| call.clone().send(share.store, request(share), self.deadline()));
-        let results = join_all(calls).await;
-        let mut replies = Vec::with_capacity(results.len());
-        for (&Share { store, .. }, result) in assignment.shares.iter().zip(results) {
+    ) -> Option<Attempt> {
+        let Self { coordinator, plan, query, .. } = *self;
+        let clock = &coordinator.inner.env.clock;
+        let call = ListCall::new(coordinator, plan, &query.bounds.entries, Arc::clone(snapshot), self.limit)
+            .with_index(query.index.id);
+        let began = clock.now();
+        let min_delay = hedge_delay(coordinator, plan, &Vec::from_iter(assignment.stores()));
+        let mut attempts: Vec<Attempt> = Vec::new();
+        let mut pending = Pending::new();
+        let mut next = Some(assignment);
+        loop {
+            if let Some(assignment) = next.take() {
+                for share in &assignment.shares {
+                    let list = request(share);
+                    let sent = (attempts.len(), share.store, list.keys as usize);
+                    let reply = call.clone().send(share.store, list, self.deadline());
+                    pending.push(Box::pin(async move { (sent, reply.await) }));
+                }
+                let awaited = assignment.stores().collect();
+                attempts.push(Attempt { assignment, awaited, replies: Vec::new(), full_at: Vec::new() });
+            }
+            let is_complete = |attempt: &Attempt| attempt.replies.len() == attempt.assignment.shares.len();
+            if let Some(complete) = attempts.iter().position(is_complete) {
+                return Some(attempts.swap_remove(complete));
+            }
+            // A large page is slow on every replica, so the others get as long again as the last reply took.
+            let delay = min_delay.map_or(plan.timeout, |delay| delay.max(clock.now().since(began)));
+            let Ok(reply) = coordinator.inner.env.timeout(delay, pending.next()).await else {
+                next = self.hedge(snapshot.newest(), routes, &attempts);
+                continue;
+            };
+            let ((attempt, store, max_rows), result) = reply?;
+            let attempt = &mut attempts[attempt];
+            attempt.awaited.retain(|other| *other != store);
             match result {
-                Ok((reply, _)) if reply.unable.is_empty() => replies.push(reply),
+                Ok((reply, _)) if reply.unable.is_empty() => {
+                    attempt.full_at.extend(reply.whole.clone().filter(|_| reply.keys.len() >= max_rows));
+                    attempt.replies.push(reply);
+                }
                 Ok((reply, _)) => {
                     let failure = |(partition, reason)| Failure { store, partition: Some(partition), reason };
                     self.failures.extend(reply.unable.into_iter().map(failure));
@@ -166,7 +222,23 @@ impl<'a> IndexRead<'a> {
                 Err(reason) => self.failures.push(Failure { store, partition: None, reason }),
             }
         }
-        (replies.len() == assignment.shares.len()).then_some(replies)
+    }
+
+    /// Returns an assignment without the silent replicas, if there is one and the hedge budget allows it.
+    fn hedge(&self, layout: &Layout, routes: &Routes, attempts: &[Attempt]) -> Option<Arc<Assignment>> {
+        let Self { coordinator, plan, .. } = *self;
+        let inner = &coordinator.inner;
+        let silent = || attempts.iter().flat_map(|attempt| attempt.awaited.iter().copied());
+        let mut failures = self.failures.clone();
+        failures.extend(silent().map(|store| Failure { store, partition: None, reason: NoVote::TimedOut }));
+        let assignment = Assignment::new(coordinator, routes, plan, self.partitions(layout), &failures).ok()?;
+        // If a concurrent query has already succeeded without them, this one follows it at no cost.
+        let recent = routes.assignments.get(plan, inner.env.clock.now());
+        let is_proven = recent.is_some_and(|recent| recent.stores().all(|store| silent().all(|other| other != store)));
+        (assignment.gaps.is_empty() && (is_proven || inner.hedges.lock().spend())).then(|| {
+            inner.metrics.quorum.hedges.inc();
+            assignment.into()
+        })
     }
 
     fn settle(

@@ -43,6 +43,44 @@ impl Expiring {
     }
 }
 
+/// An object's position in the order of expiry. The default precedes all objects.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(in crate::dynamo::replica) struct ExpiryPosition {
+    /// The time from which all its values have expired.
+    pub(in crate::dynamo::replica) at: Wall,
+    pub(in crate::dynamo::replica) stored: Bytes,
+}
+
+impl ExpiryPosition {
+    /// Returns `None` unless the object has values, and all of them expire.
+    pub(in crate::dynamo::replica) fn of(stored: &Bytes, object: &Object) -> Option<Self> {
+        Expiring::of(object, Size::of(stored, object)).map(|Expiring { at, .. }| Self { at, stored: stored.clone() })
+    }
+
+    /// Iterates over the later objects of a bucket generation. The census must have counted the partition.
+    pub(in crate::dynamo::replica) fn successors<'a>(
+        &self,
+        storage: &'a dyn Storage,
+        generation: &Span,
+    ) -> impl Iterator<Item = Result<Self, StorageError>> + use<'a> {
+        let mut rows = Table::Expiring.span(generation);
+        if !self.stored.is_empty() {
+            rows = rows.after(&Expiring { at: self.at, size: Size::default() }.row(&self.stored));
+        }
+        let prefix = generation.after.clone();
+        rows.scan(storage, Keyspace::Merkle).map(move |entry| {
+            let (row, _) = entry?;
+            let at = time_of(&row).ok_or_else(malformed)?;
+            let key = &row[Table::PREFIX_LEN + prefix.len() + size_of::<u64>()..];
+            Ok(Self { at, stored: [&prefix, key].concat().into() })
+        })
+    }
+}
+
+fn malformed() -> StorageError {
+    StorageError::Corrupt { keyspace: Keyspace::Merkle, detail: "an expiry row is malformed".into() }
+}
+
 fn time_of(row: &[u8]) -> Option<Wall> {
     let rest = row.get(Table::PREFIX_LEN..)?;
     Some(Wall(u64::from_be_bytes(*rest[generation_prefix(rest).len()..].first_chunk()?)))
@@ -129,8 +167,6 @@ impl Changes<'_> {
 
 /// Sums the first rows whose time has come.
 fn read(storage: &dyn Storage, span: &Span, now: Wall) -> Result<Chunk<Cursor>, StorageError> {
-    let malformed =
-        || StorageError::Corrupt { keyspace: Keyspace::Merkle, detail: "an expiry row is malformed".into() };
     let mut items = Cursor { through: span.after.clone(), sum: 0, next: NEVER };
     for (count, entry) in span.scan(storage, Keyspace::Merkle).enumerate() {
         let (row, size) = entry?;

@@ -144,6 +144,7 @@ fn read_contributions(storage: &dyn Storage, span: &Span) -> Result<Chunk<Vec<(B
 impl Shard {
     /// Discards a partition's census, and has it counted again. No [`Changes`] may be open.
     pub(in crate::dynamo::replica) fn recount(&self, partition: PartitionId) -> Result<(), ReplicaError> {
+        self.indexes.load().recount(self, partition)?;
         match self.census.tally(partition) {
             Some(mut tally) if tally.counted_through != Some(Bytes::new()) => {
                 let Tally { doubts_leaves, changes, .. } = *tally;

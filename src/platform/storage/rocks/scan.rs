@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, Direction, ErrorKind, ReadOptions};
+use rocksdb::{DBRawIterator, Direction, ErrorKind, ReadOptions, Snapshot};
 
 use super::{RocksStorage, read_error};
 use crate::platform::storage::{CompactionStep, Entry, INDEX_ENTRIES, Keyspace, is_empty_range};
@@ -37,6 +37,8 @@ pub(super) struct Scan<'a> {
     ended: bool,
     /// The inclusive and exclusive bound of the unread keys, while the iterator stops at a [`LONG_RUN`].
     watched: Option<(Vec<u8>, Vec<u8>)>,
+    /// The state that a watched scan reads, also after it has replaced its iterator.
+    snapshot: Option<Snapshot<'a>>,
 }
 
 impl<'a> Scan<'a> {
@@ -65,11 +67,20 @@ impl<'a> Scan<'a> {
         let watched = first_entry.and_then(|lower| Some((lower.clone(), upper.clone()?)));
         let mut options = read_options(lower, upper, caching);
         options.set_max_skippable_internal_keys(if watched.is_some() { LONG_RUN } else { 0 });
-        // The iterator reads an implicit snapshot, unaffected by later commits.
+        // Any other iterator reads an implicit snapshot.
+        let snapshot = watched.is_some().then(|| store.db.snapshot());
+        snapshot.iter().for_each(|snapshot| options.set_snapshot(snapshot));
         match store.family(keyspace).map(|family| store.db.raw_iterator_cf_opt(family, options)) {
-            Ok(iterator) => {
-                Box::new(Self { store, iterator, keyspace, direction, has_begun: false, ended: false, watched })
-            }
+            Ok(iterator) => Box::new(Self {
+                store,
+                iterator,
+                keyspace,
+                direction,
+                has_begun: false,
+                ended: false,
+                watched,
+                snapshot,
+            }),
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
     }
@@ -77,7 +88,8 @@ impl<'a> Scan<'a> {
     /// Continues past a run of deleted entries, and has it compacted. Otherwise each query of a busy range, such as that of
     /// the open orders, would skip all that have left it.
     fn pass_long_run(&mut self, lower: Vec<u8>, upper: Vec<u8>) -> Option<Entry> {
-        let options = read_options(Some(lower.clone()), Some(upper.clone()), Caching::Fill);
+        let mut options = read_options(Some(lower.clone()), Some(upper.clone()), Caching::Fill);
+        self.snapshot.iter().for_each(|snapshot| options.set_snapshot(snapshot));
         self.iterator = match self.store.family(self.keyspace) {
             Ok(family) => self.store.db.raw_iterator_cf_opt(family, options),
             Err(error) => return Some(Err(error)),

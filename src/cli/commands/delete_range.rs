@@ -1,4 +1,4 @@
-//! `quorate delete --prefix`: lists the keys with a prefix, and deletes each as `quorate delete` would.
+//! `quorate delete` with a prefix or range: lists the keys, and deletes each like a single key.
 
 use std::time::Duration;
 
@@ -23,16 +23,17 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 struct Deletion {
     client: Client,
     bucket: Bucket,
+    range: ListRange,
     listing: ListOptions,
     defaults: BucketDefaults,
     blind: bool,
 }
 
-pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(), Failure> {
-    let deletion = Deletion::new(args, prefix).await?;
+pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
+    let deletion = Deletion::new(args).await?;
     let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
-    let range = ListRange { repairs_deletes: !args.dry_run, ..ListRange::default() };
+    let range = ListRange { repairs_deletes: !args.dry_run, ..deletion.range.clone() };
     let mut cursor = None;
     let mut found = 0;
     loop {
@@ -51,7 +52,7 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     let mut deleted = 0;
     if !args.dry_run && found > 0 {
         confirm(
-            &format!("delete all keys with the prefix {prefix:?} from {bucket} (now {})?", key_count(found)),
+            &format!("delete all keys {} from {bucket} (now {})?", describe_bounds(args), key_count(found)),
             args.yes,
         )?;
         deleted = deletion.delete_all().await?;
@@ -65,13 +66,16 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
 }
 
 impl Deletion {
-    async fn new(args: &DeleteArgs, prefix: &str) -> Result<Self, Failure> {
+    async fn new(args: &DeleteArgs) -> Result<Self, Failure> {
         let bucket = parse_bucket(&args.object.bucket)?;
-        // An unset shell variable must not empty the bucket.
-        if prefix.is_empty() {
-            let next = format!("to delete every key, run `quorate bucket purge {bucket}`");
-            return Err(Failure::new(Exit::Usage, "--prefix is empty", next));
+        // An unset shell variable must not widen the range.
+        let bounds = [("--prefix", &args.prefix), ("--start", &args.start), ("--end", &args.end)];
+        if let Some((flag, _)) = bounds.iter().find(|(_, bound)| bound.as_deref() == Some("")) {
+            let next = format!("give it a value; to delete every key, run `quorate bucket purge {bucket}`");
+            return Err(Failure::new(Exit::Usage, format!("{flag} is empty"), next));
         }
+        let start = args.start.clone().unwrap_or_default().into();
+        let range = ListRange { start, end: args.end.clone().map(Into::into), ..ListRange::default() };
         let levels = Levels::for_write(args.write.r, args.write.w, args.write.consistency, args.write.sloppy);
         let client = client(&args.reach, |_| {})?.outwaiting_rate_limits();
         let timeout = args.reach.timeout.max(MIN_TIMEOUT);
@@ -80,12 +84,17 @@ impl Deletion {
         defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);
         defaults.sloppy |= levels.write_options(timeout).sloppy;
         let r = levels.read_level().unwrap_or(defaults.r);
-        let listing = ListOptions { prefix: prefix.to_owned().into(), r, timeout, ..ListOptions::default() };
-        Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
+        let listing = ListOptions {
+            prefix: args.prefix.clone().unwrap_or_default().into(),
+            r,
+            timeout,
+            ..ListOptions::default()
+        };
+        Ok(Self { client, bucket, range, listing, defaults, blind: args.write.blind })
     }
 
     fn range_delete(&self) -> Result<RangeDelete<'_>, Failure> {
-        RangeDelete::new(&self.client, self.bucket.clone(), ListRange::default(), self.listing.clone(), self.defaults)
+        RangeDelete::new(&self.client, self.bucket.clone(), self.range.clone(), self.listing.clone(), self.defaults)
             .map_err(|error| Failure::from_read_error(&error))
     }
 
@@ -118,6 +127,12 @@ impl Deletion {
         deletion.all().await.map_err(|error| with_deleted_count(deletion.deleted, delete_failure(&error)))?;
         Ok(deletion.deleted)
     }
+}
+
+fn describe_bounds(args: &DeleteArgs) -> String {
+    let bounds = [("with the prefix", &args.prefix), ("at or above", &args.start), ("below", &args.end)];
+    let given = bounds.iter().filter_map(|(words, bound)| Some(format!("{words} {:?}", bound.as_ref()?)));
+    given.collect::<Vec<_>>().join(" and ")
 }
 
 fn delete_failure(error: &Error) -> Failure {
