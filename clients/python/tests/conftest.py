@@ -1,11 +1,14 @@
+import asyncio
+import inspect
 import signal
 import uuid
+from contextlib import ExitStack
 
 import httpx
 import pytest
 from cluster import Cluster, quorate, until
 
-from quorate import Client, RequestError
+from quorate import JSON, AsyncClient, Client, RequestError
 
 BUCKETS = {
     "atomic": ["mode=linearizable"],
@@ -52,6 +55,37 @@ def cluster(tmp_path_factory):
 def client(cluster):
     with Client(cluster.endpoints, timeout=30, max_attempts=100) as client:
         yield client
+
+
+class Finishing:
+    """A wrapper whose methods await their result, or collect it in a list if it is an iterator."""
+
+    def __init__(self, target, runner):
+        self._target = target
+        self._runner = runner
+
+    def __getattr__(self, name):
+        async def finish(result):
+            if inspect.isasyncgen(result):
+                return [item async for item in result]
+            if inspect.isgenerator(result):
+                return list(result)
+            return await result if inspect.iscoroutine(result) else result
+
+        return lambda *args, **options: self._runner.run(finish(getattr(self._target, name)(*args, **options)))
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def connect(request):
+    """Runs a test with each client. Yields a function that opens a bucket of JSON values."""
+
+    def open_bucket(endpoints, name, max_attempts=100, **options):
+        client = request.param(endpoints, timeout=60, max_attempts=max_attempts)
+        clients.callback(Finishing(client, runner).close)
+        return Finishing(client.bucket(name, JSON, **options), runner)
+
+    with asyncio.Runner() as runner, ExitStack() as clients:
+        yield open_bucket
 
 
 @pytest.fixture(autouse=True)

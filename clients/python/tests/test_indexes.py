@@ -1,10 +1,11 @@
-"""Secondary indexes, and deletes of a prefix or range."""
+"""Secondary indexes, pages, counts, and deletes of a prefix or range."""
 
 import asyncio
 import math
 
 import httpx
 import pytest
+from cluster import until
 from proxy import problem, proxy
 
 from quorate import JSON, AsyncClient, Client, IndexNotReadyError, NotAppliedError, Put, UnknownOutcomeError
@@ -122,6 +123,11 @@ def test_invalid_arguments_are_not_sent():
             (lambda: bucket.query("i", eq=b"open"), "got bytes"),
             (lambda: bucket.query("i", from_=[1]), "got list"),
             (lambda: bucket.query("i", start="a"), "unknown option"),
+            (lambda: bucket.query("i", begins_with=None), "begins_with must be a str"),
+            (lambda: bucket.query_page("i", limit=0), "positive int"),
+            (lambda: bucket.keys_page(limit=None), "positive int"),
+            (lambda: bucket.count(allow_gaps=True), "unknown option"),
+            (lambda: bucket.query_count("i", reverse=True), "unknown option"),
             (lambda: bucket.ensure_index("i", {"/a", "/b"}), "fields must be"),
             (lambda: bucket.drop_index(".."), "invalid index name"),
             (lambda: bucket.delete_prefix(""), "non-empty prefix"),
@@ -131,3 +137,98 @@ def test_invalid_arguments_are_not_sent():
             with pytest.raises((TypeError, ValueError), match=message):
                 call()
     assert not requests
+
+
+@pytest.mark.parametrize("bound", [None, "", b"", 0, 7, False, []])
+def test_a_delete_rejects_a_bound_that_is_no_key(connect, bound):
+    with replying({"deleted": 0, "cursor": None}) as (url, requests):
+        bucket = connect(url, "b")
+        for call in [
+            lambda: bucket.delete_range("a", bound),
+            lambda: bucket.delete_range(bound, "z"),
+            lambda: bucket.delete_range(start="a", end=bound),
+            lambda: bucket.delete_range(start=bound, end="z"),
+            lambda: bucket.delete_range("a", prefix=bound),
+            lambda: bucket.delete_range("a", below=bound),
+            lambda: bucket.delete_prefix("a", end=bound),
+            lambda: bucket.delete_prefix(bound),
+            lambda: bucket.delete(bound),
+            lambda: bucket.delete("a", if_match=bound),
+        ]:
+            with pytest.raises((TypeError, ValueError)):
+                call()
+    assert not requests
+
+
+def test_a_delete_can_omit_a_bound(cluster, connect, key):
+    bucket = connect(cluster.endpoints, key)
+    bucket.batch(Put(name, 0) for name in "abcd")
+    assert [bucket.delete_range(end="b"), bucket.delete_range("d"), bucket.delete_range(prefix="c")] == [1, 1, 1]
+    assert bucket.keys(r="all") == ["b"]
+
+
+def test_another_client_continues_from_the_cursor_of_a_page(cluster, connect, key):
+    first, second = (connect(endpoint, key, r="quorum") for endpoint in cluster.endpoints[:2])
+    first.batch(Put(name, {"n": -at}) for at, name in enumerate("abcde"))
+    for bucket in (first, second):
+        bucket.ensure_index("i", "/n")
+    assert first.query_keys("i", below=-2) == ["e", "d"]
+
+    page = first.query_page("i", limit=3, page_size=2)
+    assert [row.value["n"] for row in page.items] == [-4, -3, -2]
+    page = second.query_keys_page("i", limit=3, cursor=page.cursor)
+    assert (page.items, page.cursor) == (["b", "a"], None)
+
+    page = first.entries_page(end="e", reverse=True, limit=3, cursor=None)
+    assert [entry.value["n"] for entry in page.items] == [-3, -2, -1]
+    page = second.keys_page(end="e", reverse=True, limit=3, cursor=page.cursor)
+    assert (page.items, page.cursor) == (["a"], None)
+    with pytest.raises(NotAppliedError, match="cursor"):
+        first.query_page("i", limit=1, cursor="nonsense")
+
+
+def test_pages_and_counts_continue_after_short_responses(connect):
+    row = {"key": "k", "etag": "e", "term": [1]}
+    parts = [{"keys": [row] * count, "count": count, "gaps": [], "cursor": f"c{count}"} for count in (1, 0, 2)]
+    with replying(*parts * 3, {"count": 4, "cursor": None}) as (url, requests):
+        bucket = connect(url, "b")
+        page = bucket.query_keys_page("i", limit=3)
+        assert (page.items, page.cursor) == (["k"] * 3, "c2")
+        assert [bucket.query_count("i", limit=3), bucket.count(), bucket.count(limit=0)] == [3, 7, 0]
+    sent = [httpx.URL(request.path).params for request in requests]
+    assert [query.get("limit") for query in sent] == ["3", "2", "2"] * 2 + [None] * 4
+    assert [query.get("cursor") for query in sent] == [None, "c1", "c0"] * 3 + ["c2"]
+    assert {query["values"] for query in sent} == {"false"}
+
+
+def test_arrays_are_queried_and_counted(cluster, connect, key):
+    bucket = connect(cluster.endpoints, key, w="all")
+    skus = {"a": ["tea", "teapot"], "b": ["jam", ODD], "c": [{}]}
+    bucket.batch(Put(name, {"year": 1917, "items": [{"sku": sku} for sku in skus[name]]}) for name in skus)
+    assert bucket.ensure_index("i", ["/year", "/items/*/sku"]).version == 2
+    for options, keys in [
+        ({"through": "tea"}, "bba"),
+        ({"begins_with": "tea"}, "aa"),
+        ({"begins_with": "tea", "through": "tea"}, "a"),
+        ({"begins_with": ODD[:-1]}, "b"),
+        ({"begins_with": "", "limit": 3}, "bba"),
+        ({"prefix": "a", "limit": 1_000_000}, "aa"),
+    ]:
+        assert bucket.query_keys("i", eq=1917, **options) == list(keys)
+        assert bucket.query_count("i", eq=1917, **options) == len(keys)
+    assert [bucket.count(), bucket.count("a"), bucket.count(start="b", end="c"), bucket.count(limit=2)] == [3, 1, 1, 2]
+    with pytest.raises(NotAppliedError, match="bad_parameter"):
+        bucket.query_count("i", below=1, through=1)
+
+    bucket.put("d", {"year": 1918, "items": [{"sku": sku} for sku in range(1001)]})
+    until(lambda: all(member.counted and member.truncated == 1 for member in bucket.indexes()[0].members))
+    assert all(member.bytes > 0 and member.not_indexed == 1 for member in bucket.indexes()[0].members)
+
+
+def test_the_index_status_of_an_older_node_has_defaults():
+    members = [{"node": "n1", "state": "built", "percent": 100, "not_indexed": 2}]
+    status = {"name": "i", "fields": ["/a"], "scope": "bucket", "ready": True, "members": members}
+    with replying({"indexes": [status]}) as (url, _), Client(url, timeout=60) as client:
+        [index] = client.bucket("b").indexes()
+    assert index.version == 1
+    assert vars(index.members[0]) == members[0] | {"truncated": 0, "bytes": 0, "counted": False}

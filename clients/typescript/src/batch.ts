@@ -1,20 +1,23 @@
-// Batches.
+// Batches. A node runs the operations of one request concurrently, so those on one key are sent in successive rounds.
 
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeProblem, decodeRead, decodeWrite, type Reply, required, type WireResult } from './decode.js';
 import type { Document } from './encode.js';
-import { type Failure, isTransient, RequestError, toError, UnknownOutcomeError } from './errors.js';
+import { type ErrorCode, type Failure, isTransient, RequestError, toError, UnknownOutcomeError } from './errors.js';
 import type { Ending } from './failover.js';
 import { formatJson } from './json.js';
 import type { CallOptions, Operation } from './options.js';
 import { randomId } from './random.js';
 import { ReadResult, type WriteResult } from './results.js';
+import { Floors } from './session.js';
 import { abortable, backoff, sleep } from './time.js';
 
 const MAX_OPERATIONS = 100;
 /** A node accepts 4 MiB. The rest is left for floor tokens. */
 const MAX_BYTES = 3 << 20;
+/** The fields that make a patch more than a plain increment. */
+const ORDERED_FIELDS = ['add', 'remove', 'set', 'clear', 'context', 'if_match', 'if_none_match'] as const;
 
 export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 
@@ -22,6 +25,7 @@ export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 interface Item<T> {
   document: Document;
   repeat?: boolean;
+  contextRead?: Item<T>;
   result?: BatchResult<T>;
 }
 
@@ -34,17 +38,66 @@ export async function batch<T>(
     document: core.encode(operation),
     repeat: operation.op !== 'get' && operation.repeat,
   }));
+  // Rejects an invalid patch before any round is sent.
+  for (const { document } of items) formatJson(document);
   // The operations of a batch cannot require a cache.
   const { restore } = core.cache;
   if (restore && items.some(({ document }) => document.op !== 'get')) await abortable(restore(), options.signal);
-  const reads = new Map<Item<T>, Item<T>>();
   for (const [index, item] of items.entries()) {
     const document = await core.contextRead(operations[index]!, item.document, options);
-    if (document) reads.set(item, { document });
+    if (document) item.contextRead = { document };
     if (item.document.op !== 'get') item.document.idempotency_key ??= randomId();
   }
-  for (const part of split(reads.values())) await sendWithRetries(core, part, options);
-  for (const [write, { result }] of reads) {
+  const rounds = toRounds(items);
+  // A round must see the earlier writes, even at levels whose quorums do not overlap.
+  if (rounds.length > 1 && !core.floors) core = core.derive(core.codec, core.defaults, new Floors());
+  const unknown = new Map<string, ErrorCode>();
+  for (const round of rounds) {
+    for (const item of round) {
+      const code = unknown.get(item.document.key_b64);
+      if (code) item.result = notSent(item, code);
+    }
+    await sendRound(core, round.filter((item) => !item.result), options);
+    for (const { document, result } of round) {
+      if (result instanceof UnknownOutcomeError) unknown.set(document.key_b64, result.code);
+    }
+  }
+  return items.map((item) => item.result!);
+}
+
+const isPlainIncrement = (document: Document) =>
+  document.increment !== undefined && ORDERED_FIELDS.every((name) => document[name] === undefined);
+
+/** Returns whether two operations on one key are both gets, or both plain increments with the same lifetime. */
+function commute(first: Document, second: Document): boolean {
+  if (isPlainIncrement(first) && isPlainIncrement(second)) return first.ttl === second.ttl;
+  return first.op === 'get' && second.op === 'get';
+}
+
+function toRounds<T>(items: Item<T>[]): Item<T>[][] {
+  const rounds: Item<T>[][] = [];
+  const latest = new Map<string, { round: number; document: Document }>();
+  for (const item of items) {
+    const { document } = item;
+    const previous = latest.get(document.key_b64);
+    let round = previous?.round ?? 0;
+    if (previous && !commute(previous.document, document)) round++;
+    latest.set(document.key_b64, { round, document });
+    (rounds[round] ??= []).push(item);
+  }
+  return rounds;
+}
+
+function notSent<T>({ document, repeat = false }: Item<T>, code: ErrorCode): RequestError {
+  const detail = 'not sent, because an earlier operation on this key has an unknown outcome; resolve that one first';
+  const { idempotency_key, context, firstAttemptAt } = document;
+  return toError({ code, detail, mayApply: repeat, firstAttemptAt }, idempotency_key, context);
+}
+
+async function sendRound<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
+  for (const part of split(items.flatMap((item) => item.contextRead ?? []))) await sendWithRetries(core, part, options);
+  for (const write of items) {
+    const result = write.contextRead?.result;
     if (result instanceof ReadResult) write.document.context = result.context;
     else if (result instanceof RequestError && !core.maySkipContext(write.document, result.code)) write.result = result;
   }
@@ -52,7 +105,12 @@ export async function batch<T>(
     const written = part.filter(({ document }) => document.op !== 'get').map(({ document }) => document.key_b64);
     await core.invalidating(written, () => sendWithRetries(core, part, options));
   }
-  return items.map((item) => item.result!);
+}
+
+/** Returns whether the response had reached its limit of 8 MiB. Releases before 0.7.0 give no reason for that. */
+function didNotFit<T>({ result }: Item<T>): boolean {
+  if (!(result instanceof RequestError)) return false;
+  return result.reason === 'batch_full' || (result.code === 'overloaded' && !result.retryAfterMs);
 }
 
 function* split<T>(items: Iterable<Item<T>>): Generator<Item<T>[]> {
@@ -74,13 +132,13 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
   const totalMs = options.timeoutMs ?? core.nodes.timeoutMs;
   let deadline = performance.now() + totalMs;
   let rateLimited = 0;
-  for (let attempt = 1, timeoutMs = options.timeoutMs; ; attempt++) {
+  const retries = new Map<Item<T>, Failure>();
+  for (let attempt = 0, timeoutMs = totalMs; ; ) {
     const sentAt = Date.now();
     const ending = await send(core, items, { ...options, timeoutMs });
-    const delays = new Map<Item<T>, number>();
-    let [isFull, shouldLeave] = [false, false];
     for (const [index, item] of items.entries()) {
       const reply = 'value' in ending ? ending.value[index]! : ending.failure;
+      retries.delete(item);
       if (!('code' in reply)) {
         item.result = reply;
         continue;
@@ -91,24 +149,29 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       if (op !== 'get' && (inDoubt || reply.mayApply)) item.document.firstAttemptAt ??= sentAt;
       const { firstAttemptAt } = item.document;
       item.result = toError({ ...reply, mayApply, firstAttemptAt }, idempotency_key, context);
-      const isRetried = isTransient(reply) || core.dropRejectedFloor(item.document, reply.code);
-      if (isRetried) delays.set(item, reply.retryAfterMs ?? 0);
-      isFull ||= reply.code === 'overloaded' && !reply.retryAfterMs;
-      shouldLeave ||= isRetried && reply.code !== 'rate_limited';
+      if (isTransient(reply) || core.dropRejectedFloor(item.document, reply.code)) retries.set(item, reply);
     }
-    if ('failure' in ending || delays.size === 0) return;
-    // If the response reached a node's limit of 8 MiB, the rest is a new request.
-    if (isFull && delays.size < items.length) [attempt, deadline] = [0, performance.now() + totalMs];
-    else if (shouldLeave) core.nodes.leave(ending.node);
+    if ('failure' in ending || retries.size === 0) return;
+    const rest = items.filter(didNotFit);
+    if (rest.length > 0 && rest.length < items.length) {
+      // The rest is a new request, which costs no attempt and does not wait for the other retries.
+      items = rest;
+      timeoutMs = totalMs;
+      deadline = performance.now() + totalMs;
+      continue;
+    }
+    attempt++;
+    const failures = [...retries.values()];
+    if (failures.some(({ code }) => code !== 'rate_limited')) core.nodes.leave(ending.node);
     else if (core.nodes.maxAttempts > 1) {
       // A rate limit costs time, but no attempt.
       attempt--;
       rateLimited++;
     }
-    const delay = Math.max(0, ...delays.values()) + backoff(attempt + rateLimited);
+    const delay = Math.max(...failures.map(({ retryAfterMs }) => retryAfterMs ?? 0)) + backoff(attempt + rateLimited);
     timeoutMs = deadline - performance.now() - delay;
     if (attempt >= core.nodes.maxAttempts || timeoutMs <= 0) return;
-    items = [...delays.keys()];
+    items = [...retries.keys()];
     await sleep(delay, options.signal);
   }
 }

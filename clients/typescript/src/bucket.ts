@@ -13,6 +13,7 @@ import { nearRead } from './near-read.js';
 import type {
   BucketSettings,
   CallOptions,
+  CountOptions,
   DeleteOptions,
   DeleteRangeOptions,
   EnsureIndexOptions,
@@ -23,19 +24,21 @@ import type {
   LoadOptions,
   LockOptions,
   Operation,
+  PageOptions,
   Patch,
   PatchOptions,
   PutOptions,
+  QueryCountOptions,
   QueryOptions,
   ReadOptions,
   TransactionOperation,
   TransactOptions,
   UpdateOptions,
 } from './options.js';
-import { query } from './query.js';
-import type { ChangePage, Entry, ReadResult, Row, WriteResult } from './results.js';
+import { querySource } from './query.js';
+import type { ChangePage, Entry, Page, ReadResult, Row, WriteResult } from './results.js';
 import { Floors } from './session.js';
-import { changes, list, watch } from './streams.js';
+import { changes, count, keysOf, list, rangeSource, readPage, watch } from './streams.js';
 import { backoff, sleep } from './time.js';
 import { transact, type Transaction, transaction } from './transaction.js';
 
@@ -115,7 +118,11 @@ export class Bucket<T> {
     return deleteRange(this.#core, { prefix }, options);
   }
 
-  /** Deletes the keys from `start` and below `end`, and returns their number. It is not atomic. */
+  /**
+   * Deletes the keys from `start` and below `end`, and returns their number. It is not atomic.
+   *
+   * Omit a bound that should not apply. One that is `undefined`, `null` or empty is an error.
+   */
   deleteRange(range: KeyRange, options: DeleteRangeOptions = {}): Promise<number> {
     return deleteRange(this.#core, range, options);
   }
@@ -154,7 +161,7 @@ export class Bucket<T> {
     return this.#core.read({ ...options, ...patch, op: 'patch', key });
   }
 
-  /** Runs independent operations, and returns the result or error of each, in order. It is not atomic. */
+  /** Runs operations, those on one key in order, and returns the result or error of each. It is not atomic. */
   async batch(operations: Iterable<Operation<T>>, options: CallOptions = {}): Promise<BatchResult<T>[]> {
     return batch(this.#core, [...operations], this.#core.callOptions(checked(options, CALL)));
   }
@@ -184,18 +191,53 @@ export class Bucket<T> {
   }
 
   /** Lists keys in byte order, or in reverse. */
-  async *keys(options: ListOptions = {}): AsyncGenerator<Key, void> {
-    for await (const { key } of list(this.#core, options, false)) yield key;
+  keys(options: ListOptions = {}): AsyncGenerator<Key, void> {
+    return list(this.#core, keysOf(rangeSource<T>()), options);
   }
 
   /** Lists keys like `keys`, with their values and contexts. */
   entries(options: ListOptions = {}): AsyncGenerator<Entry<T>, void> {
-    return list(this.#core, options, true);
+    return list(this.#core, rangeSource<T>(), options);
   }
 
   /** Lists the matching rows of an index by term and key, or in reverse. */
-  query(index: string, options: QueryOptions = {}): AsyncGenerator<Row<T>, void> {
-    return query(this.#core, index, options);
+  async *query(index: string, options: QueryOptions = {}): AsyncGenerator<Row<T>, void> {
+    yield* list(this.#core, querySource<T>(index, options), options);
+  }
+
+  /** Lists the key of each row of `query`, without transferring values. */
+  async *queryKeys(index: string, options: QueryOptions = {}): AsyncGenerator<Key, void> {
+    yield* list(this.#core, keysOf(querySource<T>(index, options)), options);
+  }
+
+  /** Returns the `limit` items of `keys` that follow the `cursor` of an earlier page. */
+  async keysPage(options: ListOptions & PageOptions): Promise<Page<Key>> {
+    return readPage(this.#core, keysOf(rangeSource<T>()), options);
+  }
+
+  /** Returns the `limit` items of `entries` that follow the `cursor` of an earlier page. */
+  async entriesPage(options: ListOptions & PageOptions): Promise<Page<Entry<T>>> {
+    return readPage(this.#core, rangeSource<T>(), options);
+  }
+
+  /** Returns the `limit` items of `query` that follow the `cursor` of an earlier page. */
+  async queryPage(index: string, options: QueryOptions & PageOptions): Promise<Page<Row<T>>> {
+    return readPage(this.#core, querySource<T>(index, options), options);
+  }
+
+  /** Returns the `limit` items of `queryKeys` that follow the `cursor` of an earlier page. */
+  async queryKeysPage(index: string, options: QueryOptions & PageOptions): Promise<Page<Key>> {
+    return readPage(this.#core, keysOf(querySource<T>(index, options)), options);
+  }
+
+  /** Counts the keys of a prefix or range, up to `limit`. */
+  count(options: CountOptions = {}): Promise<number> {
+    return count(this.#core, rangeSource<T>(), options);
+  }
+
+  /** Counts the rows of `query`, up to `limit`. A key with two matching array elements counts twice. */
+  async queryCount(index: string, options: QueryCountOptions = {}): Promise<number> {
+    return count(this.#core, querySource<T>(index, options), options);
   }
 
   /** Yields the key's state now and after each change. It may skip states. */

@@ -165,9 +165,13 @@ export class Core<T> {
     const tokens = [...held];
     while (tokens.length > MAX_FLOORS) {
       // The floor of a read stands for all the tokens that it sent.
-      const floor = tokens.splice(0, MAX_FLOORS).join(',');
-      const request = objectRequest(this.name, { op: 'get', key_b64: document.key_b64, r: 'one', floor });
-      tokens.push((await this.call(request, toResult, options)).floor);
+      const sent = tokens.splice(0, MAX_FLOORS);
+      const read: Document = { op: 'get', key_b64: document.key_b64, r: 'one', floor: sent.join(',') };
+      const { floor } = await this.call(objectRequest(this.name, read), toResult, options);
+      // The other operations of a batch on this key then need no such read.
+      this.floors?.record(document.key_b64, sent, floor);
+      held.push(floor);
+      tokens.push(floor);
     }
     if (tokens.length > 0) document.floor = tokens.join(',');
     return held;

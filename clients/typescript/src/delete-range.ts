@@ -6,20 +6,29 @@ import { type Reply, required } from './decode.js';
 import { encodeKey } from './encode.js';
 import { NotAppliedError, UnknownOutcomeError } from './errors.js';
 import type { DeleteRangeOptions, KeyRange } from './options.js';
-import { encodePrefix } from './streams.js';
 
 function decode({ body }: Reply) {
   const { deleted, cursor } = JSON.parse(body) as { deleted?: number; cursor: string | null };
   return { deleted: required('deleted', deleted), cursor: cursor ?? undefined };
 }
 
+/** Encodes a bound unless it is omitted. One that is empty by mistake must not widen the range. */
+function encodeBound(range: KeyRange, name: keyof KeyRange): string | undefined {
+  if (!(name in range)) return undefined;
+  const bound = range[name];
+  if (bound) return encodeKey(bound);
+  const message = `a delete needs a non-empty ${name} of 1 to 1024 bytes, got ${bound === '' ? "''" : bound}`;
+  const advice = 'deleteRange ignores only an omitted bound';
+  throw new (bound === '' ? RangeError : TypeError)(`${message}; ${advice}`);
+}
+
 export async function deleteRange<T>(core: Core<T>, range: KeyRange, options: DeleteRangeOptions): Promise<number> {
-  const { prefix, start, end } = checked(range, ['prefix', 'start', 'end']);
+  checked(range, ['prefix', 'start', 'end']);
   const { r, w, pageSize } = { ...core.defaults, ...checked(options, [...CALL, 'r', 'w', 'pageSize']) };
   const bounds = {
-    prefix_b64: encodePrefix(prefix),
-    start_b64: encodePrefix(start),
-    end_b64: end === undefined ? undefined : encodeKey(end),
+    prefix_b64: encodeBound(range, 'prefix'),
+    start_b64: encodeBound(range, 'start'),
+    end_b64: encodeBound(range, 'end'),
   };
   if (!Object.values(bounds).some(Boolean)) {
     throw new RangeError('a delete needs a non-empty prefix, start or end; to delete all keys, purge the bucket');

@@ -17,7 +17,7 @@ export const ERROR_CODES = [
 ] as const;
 
 export const ERROR_REASONS = [
-  'bucket_full', 'changes_disabled', 'context_outdated', 'data_lost', 'decommissioned', 'disk_stalled',
+  'batch_full', 'bucket_full', 'changes_disabled', 'context_outdated', 'data_lost', 'decommissioned', 'disk_stalled',
   'needs_patch', 'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'protected',
   'rate_limited', 'retry_too_old', 'transaction_too_large', 'transactions_unavailable',
 ] as const;

@@ -15,8 +15,14 @@ export interface IndexProgress {
   node: string;
   state: 'building' | 'built' | 'unreachable';
   percent: number;
-  /** Values that were not JSON or lacked a field, among those that the member has handled since it started. */
+  /** The member's current values that have no row, unless an empty array is the only cause. */
   notIndexed: number;
+  /** The member's values that have array elements beyond the 1,000th, which are not indexed. */
+  truncated?: number;
+  /** The size of the member's index entries. */
+  bytes?: number;
+  /** Whether `notIndexed`, `truncated` and `bytes` are complete. Never true for a node of release 0.6.0. */
+  counted?: boolean;
 }
 
 /** An index, and the progress of its build. */
@@ -27,6 +33,8 @@ export interface IndexStatus {
   /** Whether enough reachable replicas have built the index for a query at the bucket's `r`. */
   ready: boolean;
   members: IndexProgress[];
+  /** 1 for an index that was created while a member ran release 0.6.0, otherwise 2. */
+  version?: number;
 }
 
 interface WireStatus extends Omit<IndexStatus, 'members'> {
@@ -40,9 +48,10 @@ export function checkIndexName(name: string): string {
 
 const pathOf = (bucket: string, name: string) => `/v1/buckets/${bucket}/indexes/${checkIndexName(name)}`;
 
-function decodeStatus({ name, fields, scope, ready, members }: WireStatus): IndexStatus {
-  const progress = members.map(({ not_indexed: notIndexed, ...member }) => ({ ...member, notIndexed }));
-  return { name, fields, scope, ready: required('ready', ready), members: progress };
+function decodeStatus({ name, fields, scope, ready, members, version = 1 }: WireStatus): IndexStatus {
+  const defaults = { truncated: 0, bytes: 0, counted: false };
+  const progress = members.map(({ not_indexed: notIndexed, ...member }) => ({ ...defaults, ...member, notIndexed }));
+  return { name, fields, scope, ready: required('ready', ready), members: progress, version };
 }
 
 export async function ensureIndex<T>(

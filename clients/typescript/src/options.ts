@@ -89,7 +89,7 @@ export interface ListOptions extends CallOptions, Explainable {
   /** The exclusive upper bound, also with `reverse`. */
   end?: Key;
   reverse?: boolean;
-  /** The most keys to return. */
+  /** The most keys to return or count. */
   limit?: number;
 }
 
@@ -109,7 +109,21 @@ export interface QueryOptions extends Omit<ListOptions, 'start' | 'end' | 'allow
   from?: Scalar;
   /** The exclusive upper bound of the next field, also with `reverse`. */
   below?: Scalar;
+  /** The inclusive upper bound of the next field, instead of `below`. */
+  through?: Scalar;
+  /** The start of the string in the next field. */
+  beginsWith?: string;
 }
+
+export interface PageOptions {
+  /** The number of items in a full page. */
+  limit: number;
+  /** The cursor of the previous page, which had the same conditions and order. */
+  cursor?: string | null;
+}
+
+export type CountOptions = Omit<ListOptions, 'reverse' | 'pageSize' | 'allowGaps'>;
+export type QueryCountOptions = Omit<QueryOptions, 'reverse' | 'pageSize'>;
 
 export type KeyRange = Pick<ListOptions, 'prefix' | 'start' | 'end'>;
 

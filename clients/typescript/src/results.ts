@@ -71,6 +71,13 @@ export class Row<T> extends Entry<T> {
   }
 }
 
+/** A page of a listing or query. Only the last one has fewer items than the limit, and it can be empty. */
+export interface Page<Item> {
+  items: Item[];
+  /** The position of the next page, or `null` at the end. */
+  cursor: string | null;
+}
+
 /** An acknowledged put or delete. */
 export class WriteResult {
   constructor(

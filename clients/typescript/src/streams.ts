@@ -7,8 +7,8 @@ import { decodeEntry, decodeRead, type Reply, required, type WireResult, type Wi
 import { encodeKey, type Request } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
-import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions, Scalar } from './options.js';
-import { type ChangePage, Entry, type ReadResult } from './results.js';
+import type { CallOptions, FeedOptions, Key, ListOptions, PageOptions, ReadOptions, Scalar } from './options.js';
+import { type ChangePage, Entry, type Page, type ReadResult } from './results.js';
 import { Floors } from './session.js';
 import { backoff, sleep } from './time.js';
 
@@ -17,8 +17,7 @@ const WAIT_MS = 5000;
 /** The time for which a stream that has started retries before it throws. */
 const MAX_OUTAGE_MS = 30_000;
 const PAGE_SIZE = 1000;
-export const PAGES = [...CALL, 'prefix', 'reverse', 'limit', 'pageSize', 'r', 'explain'];
-const LIST = [...PAGES, 'start', 'end', 'allowGaps'];
+const COUNT = [...CALL, 'prefix', 'limit', 'r', 'explain'];
 const FEED = [...CALL, 'prefix', 'pageSize', 'cursor', 'follow', 'explain'];
 
 interface WireEntry {
@@ -50,7 +49,7 @@ const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain
     return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
   });
 
-export const encodePrefix = (prefix: Key | undefined) =>
+const encodePrefix = (prefix: Key | undefined) =>
   prefix === undefined || prefix.length === 0 ? undefined : encodeKey(prefix);
 
 /** Returns a function that makes a stream's requests. After the first, it repeats them during an outage. */
@@ -73,25 +72,33 @@ function outlastingOutages({ signal }: CallOptions) {
   };
 }
 
-export async function* list<T>(core: Core<T>, options: ListOptions, values: boolean): AsyncGenerator<Entry<T>, void> {
-  checked(options, LIST);
-  yield* pages(core, options, { parameters: { values }, parse: JSON.parse, toItem: (entry) => entry });
-}
-
 /** The parts in which a listing and a query differ. */
-interface Source<T, Item> {
+export interface Source<T, Item> {
+  /** The options that select items, besides `prefix`. */
+  conditions: string[];
+  /** The options that a count does not take. */
+  listOptions: string[];
   parameters: Request['query'];
   parse: (body: string) => unknown;
   toItem: (entry: Entry<T>, term?: Scalar[]) => Item;
 }
 
-/** Follows the cursors of a listing or query, and yields the items of each page. */
-export async function* pages<T, Item>(
-  core: Core<T>,
-  options: ListOptions,
-  { parameters, parse, toItem }: Source<T, Item>,
-): AsyncGenerator<Item, void> {
-  const { prefix, start, end, reverse, limit, pageSize = PAGE_SIZE, r, allowGaps } = options;
+export const rangeSource = <T>(): Source<T, Entry<T>> => ({
+  conditions: ['start', 'end'],
+  listOptions: ['reverse', 'pageSize', 'allowGaps'],
+  parameters: { values: true },
+  parse: JSON.parse,
+  toItem: (entry) => entry,
+});
+
+export const keysOf = <T>(source: Source<T, unknown>): Source<T, Key> => ({
+  ...source,
+  parameters: { ...source.parameters, values: false },
+  toItem: ({ key }) => key,
+});
+
+function listRequest<T>(core: Core<T>, options: ListOptions, parameters: Request['query']): Request {
+  const { prefix, start, end, reverse, r, explain } = options;
   const query = {
     prefix_b64: encodePrefix(prefix),
     start_b64: encodePrefix(start),
@@ -100,6 +107,56 @@ export async function* pages<T, Item>(
     r: r ?? core.defaults.r,
     ...parameters,
   };
+  return { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query, explain: explain ?? core.defaults.explain };
+}
+
+export async function count<T>(core: Core<T>, source: Source<T, unknown>, options: ListOptions): Promise<number> {
+  const { limit = Infinity } = checked(options, [...COUNT, ...source.conditions]);
+  const decode = ({ body }: Reply) => {
+    const part = JSON.parse(body) as { count?: number; cursor: string | null };
+    return { count: required('count', part.count), cursor: part.cursor ?? undefined };
+  };
+  let total = 0;
+  let cursor: string | undefined;
+  while (total !== limit) {
+    const left = limit === Infinity ? undefined : limit - total;
+    const parameters = { ...source.parameters, values: false, count: true, cursor, limit: left };
+    const part = await core.call(listRequest(core, options, parameters), decode, options);
+    total += part.count;
+    cursor = part.cursor;
+    if (cursor === undefined) break;
+  }
+  return total;
+}
+
+export async function* list<T, Item>(core: Core<T>, source: Source<T, Item>, options: ListOptions) {
+  const persist = outlastingOutages(core.callOptions(options));
+  for await (const { items } of responses(core, source, options, { persist })) yield* items;
+}
+
+/** Reads `limit` items after `cursor`, in as many requests as that takes. */
+export async function readPage<T, Item>(
+  core: Core<T>,
+  source: Source<T, Item>,
+  { cursor, ...options }: ListOptions & PageOptions,
+): Promise<Page<Item>> {
+  if (!Number.isSafeInteger(options.limit) || options.limit < 1) {
+    throw new RangeError(`the limit of a page must be a positive integer, got ${options.limit}`);
+  }
+  const parts = [];
+  for await (const part of responses(core, source, options, { cursor: cursor ?? undefined })) parts.push(part);
+  return { items: parts.flatMap(({ items }) => items), cursor: parts.at(-1)!.cursor };
+}
+
+/** Follows the cursors of a listing or query, and yields each response, which may be short or empty. */
+async function* responses<T, Item>(
+  core: Core<T>,
+  { conditions, listOptions, parameters, parse, toItem }: Source<T, Item>,
+  options: ListOptions,
+  { cursor, persist = (request) => request() }: { cursor?: string; persist?: ReturnType<typeof outlastingOutages> },
+): AsyncGenerator<Page<Item>, void> {
+  checked(options, [...COUNT, ...conditions, ...listOptions]);
+  const { limit, pageSize = PAGE_SIZE, allowGaps } = options;
   const decode = ({ body }: Reply) => {
     const page = parse(body) as WireListPage;
     const missing = page.gaps.flatMap((gap) => gap.partitions).length;
@@ -107,13 +164,9 @@ export async function* pages<T, Item>(
     const entries = decodeEntries(page.keys, core.codec, explain).map((row, at) => toItem(row, page.keys[at]!.term));
     return { entries, cursor: page.cursor ?? undefined, missing, explain };
   };
-  const explain = options.explain ?? core.defaults.explain;
-  const persist = outlastingOutages(core.callOptions(options));
-  let cursor: string | undefined;
   let compact: true | undefined = true;
   for (let left = limit ?? Infinity; left !== 0; ) {
-    const position = { cursor, compact, limit: Math.min(left, pageSize) };
-    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, ...position }, explain };
+    const request = listRequest(core, options, { ...parameters, cursor, compact, limit: Math.min(left, pageSize) });
     let page: ReturnType<typeof decode>;
     try {
       page = await persist(() => core.call(request, decode, options));
@@ -130,7 +183,7 @@ export async function* pages<T, Item>(
       error.explain = page.explain;
       throw error;
     }
-    yield* page.entries;
+    yield { items: page.entries, cursor: page.cursor ?? null };
     if (page.cursor === undefined) return;
     cursor = page.cursor;
     left -= page.entries.length;

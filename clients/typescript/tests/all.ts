@@ -2,6 +2,7 @@
 
 import './objects.test.js';
 import './retries.test.js';
+import './batches.test.js';
 import './streams.test.js';
 import './transactions.test.js';
 import './ensure.test.js';

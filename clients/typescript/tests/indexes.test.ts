@@ -1,4 +1,4 @@
-// Secondary indexes, and deletes of a prefix or range.
+// Secondary indexes, pages, counts, and deletes of a prefix or range.
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
@@ -6,6 +6,7 @@ import { test } from 'node:test';
 
 import { IndexNotReadyError, json, NotAppliedError, type QueryOptions, text, UnknownOutcomeError } from 'quorate';
 
+import { until } from './cluster.js';
 import { client, collect, failure, intercept, next, problem } from './fixtures.js';
 
 const ODD = 'a b+c&d=%20"é';
@@ -103,10 +104,114 @@ test('invalid operands, index names and ranges are not sent', async () => {
   await assert.rejects(query({ eq: undefined }), /got undefined/);
   await assert.rejects(query({ from: new Date() }), /got object/);
   await assert.rejects(query({ start: 'a' }), /unknown option/);
+  await assert.rejects(query({ beginsWith: null }), /beginsWith must be a string/);
+  await assert.rejects(bucket.queryPage('i', { limit: 0 }), /positive integer/);
+  await assert.rejects(bucket.keysPage({} as never), /positive integer/);
+  await assert.rejects(bucket.count({ allowGaps: true } as object), /unknown option/);
+  await assert.rejects(bucket.queryCount('i', { eq: undefined }), /got undefined/);
   await assert.rejects(bucket.dropIndex('..'), /invalid index name/);
   await assert.rejects(bucket.deletePrefix(''), /non-empty prefix/);
   await assert.rejects(bucket.deleteRange({}), /non-empty prefix/);
   await assert.rejects(bucket.deleteRange({ start: 'a', end: '' }), /1 to 1024 bytes/);
   await assert.rejects(bucket.deleteRange({ start: 'a', below: 'b' } as object), /unknown option/);
   assert.deepEqual(requests, []);
+});
+
+test('a delete rejects a bound that is no key', async () => {
+  const { bucket, requests } = replying();
+  const invalid = /^(Type|Range)Error/;
+  for (const bound of [undefined, null, '', new Uint8Array(), 0, 7, false, []] as never[]) {
+    for (const name of ['prefix', 'start', 'end', 'below']) {
+      await assert.rejects(bucket.deleteRange({ prefix: 'a', start: 'a', end: 'z', [name]: bound }), invalid);
+    }
+    await assert.rejects(bucket.deleteRange(bound), invalid);
+    await assert.rejects(bucket.deletePrefix(bound), invalid);
+    await assert.rejects(bucket.deletePrefix('a', { end: bound } as object), invalid);
+    await assert.rejects(bucket.delete(bound), invalid);
+    await assert.rejects(bucket.delete('a', { ifMatch: bound }), invalid);
+  }
+  assert.deepEqual(requests, []);
+});
+
+test('a delete can omit a bound, or inherit one', async () => {
+  const bucket = client.bucket(randomUUID(), text);
+  await bucket.batch([...'abcde'].map((key) => ({ op: 'put', key, value: '' })));
+  const inheriting = Object.assign(Object.create({ end: 'c' }) as object, { start: 'b' });
+  for (const range of [inheriting, { end: 'b' }, { start: 'e' }, { prefix: 'd' }]) {
+    assert.equal(await bucket.deleteRange(range), 1);
+  }
+  assert.deepEqual(await collect(bucket.keys({ r: 'all' })), ['c']);
+});
+
+test('a delete in a transaction fails if the ETag of its condition is undefined', async () => {
+  const key = randomUUID();
+  const conditions = [{ key, etag: undefined as never }];
+  await failure(client.bucket('atomic').transact([{ op: 'delete', key }], { conditions }), NotAppliedError);
+});
+
+test('another client continues from the cursor of a page', async () => {
+  const name = randomUUID();
+  const first = client.bucket(name, json<{ n: number }>(), { r: 'quorum' });
+  const second = intercept(({ forward }) => forward()).client.bucket(name, text, { r: 'quorum' });
+  await first.batch([...'abcde'].map((key, at) => ({ op: 'put', key, value: { n: -at } })));
+  for (const bucket of [first, second]) await bucket.ensureIndex('i', '/n');
+  assert.deepEqual(await collect(first.queryKeys('i', { below: -2 })), ['e', 'd']);
+
+  const { items, cursor } = await first.queryPage('i', { limit: 3, pageSize: 2 });
+  assert.deepEqual(items.map(({ value }) => value?.n), [-4, -3, -2]);
+  assert.deepEqual(await second.queryKeysPage('i', { limit: 3, cursor }), { items: ['b', 'a'], cursor: null });
+
+  const range = { end: 'e', reverse: true, limit: 3 };
+  const page = await first.entriesPage({ ...range, cursor: null });
+  assert.deepEqual(page.items.map(({ value }) => value?.n), [-3, -2, -1]);
+  assert.deepEqual(await second.keysPage({ ...range, cursor: page.cursor }), { items: ['a'], cursor: null });
+  await assert.rejects(first.queryPage('i', { limit: 1, cursor: 'nonsense' }), /cursor/);
+});
+
+test('pages and counts continue after short responses', async () => {
+  const row = { key: 'k', etag: 'e', term: [1] };
+  const parts = [[row], [], [row, row]].map((keys, at) => ({ keys, count: keys.length, gaps: [], cursor: `c${at}` }));
+  const { bucket, requests } = replying(...parts, ...parts, ...parts, { count: 4, cursor: null });
+  assert.deepEqual(await bucket.queryKeysPage('i', { limit: 3 }), { items: ['k', 'k', 'k'], cursor: 'c2' });
+  assert.equal(await bucket.queryCount('i', { limit: 3 }), 3);
+  assert.equal(await bucket.count(), 7);
+  assert.equal(await bucket.count({ limit: 0 }), 0);
+  const sent = (name: string) => requests.map(({ url }) => url.searchParams.get(name) ?? '-').join(' ');
+  assert.equal(sent('limit'), '3 2 2 3 2 2 - - - -');
+  assert.equal(sent('cursor'), '- c0 c1 - c0 c1 - c0 c1 c2');
+  assert.doesNotMatch(sent('values'), /true/);
+});
+
+test('arrays are queried and counted', async () => {
+  const bucket = client.bucket(randomUUID(), json(), { w: 'all' });
+  const put = (key: string, skus: unknown[]) => bucket.put(key, { year: 1917, items: skus.map((sku) => ({ sku })) });
+  await Promise.all([put('a', ['tea', 'teapot']), put('b', ['jam', ODD]), put('c', [{}])]);
+  assert.equal((await bucket.ensureIndex('i', ['/year', '/items/*/sku'])).version, 2);
+  const cases: [QueryOptions, string][] = [
+    [{ through: 'tea' }, 'bba'],
+    [{ beginsWith: 'tea' }, 'aa'],
+    [{ beginsWith: 'tea', through: 'tea' }, 'a'],
+    [{ beginsWith: ODD.slice(0, -1) }, 'b'],
+    [{ beginsWith: '', limit: 3 }, 'bba'],
+    [{ prefix: 'a', limit: 1_000_000 }, 'aa'],
+  ];
+  for (const [options, keys] of cases) {
+    assert.deepEqual(await collect(bucket.queryKeys('i', { eq: 1917, ...options })), [...keys]);
+    assert.equal(await bucket.queryCount('i', { eq: 1917, ...options }), keys.length);
+  }
+  const ranges = [{}, { prefix: 'a' }, { start: 'b', end: 'c' }, { limit: 2 }];
+  assert.deepEqual(await Promise.all(ranges.map((range) => bucket.count(range))), [3, 1, 1, 2]);
+  await assert.rejects(bucket.queryCount('i', { below: 1, through: 1 }), { code: 'bad_parameter' });
+
+  await put('d', [...Array(1001).keys()]);
+  const members = async () => (await bucket.indexes())[0]!.members;
+  await until(async () => (await members()).every(({ counted, truncated }) => counted && truncated === 1));
+  assert.ok((await members()).every(({ bytes, notIndexed }) => bytes! > 0 && notIndexed === 1));
+});
+
+test('the index status of an older node has defaults', async () => {
+  const member = { node: 'n1', state: 'built', percent: 100 };
+  const status = { name: 'i', fields: ['/a'], scope: 'bucket', ready: true, members: [{ ...member, not_indexed: 2 }] };
+  const members = [{ ...member, notIndexed: 2, truncated: 0, bytes: 0, counted: false }];
+  assert.deepEqual(await replying({ indexes: [status] }).bucket.indexes(), [{ ...status, members, version: 1 }]);
 });

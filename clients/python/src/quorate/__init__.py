@@ -21,7 +21,7 @@ from ._indexes import IndexProgress, IndexScope, IndexStatus
 from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
 from ._problems import CacheProblem, CacheProblemKind
-from ._results import ChangePage, Entry, ReadResult, Row, Scalar, Sibling, WriteResult
+from ._results import ChangePage, Entry, Page, ReadResult, Row, Scalar, Sibling, WriteResult
 from ._sync import Bucket, Client, Lock, Transaction
 
 __all__ = [
@@ -62,6 +62,7 @@ __all__ = [
     "NearCacheStats",
     "NotAppliedError",
     "Operation",
+    "Page",
     "Patch",
     "Put",
     "QuorateError",

@@ -1,4 +1,7 @@
-"""Plans for batches."""
+"""Plans for batches.
+
+A node runs the operations of one request concurrently, so those on one key are sent in successive rounds.
+"""
 
 import time
 import uuid
@@ -10,7 +13,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
-from ._errors import ErrorCode, Failure, RequestError, UnknownOutcomeError
+from ._errors import ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
 from ._operations import Operation
 from ._plan import Plan, Sleep, backoff
 from ._results import ReadResult, WriteResult
@@ -23,6 +26,8 @@ _Reply = ReadResult[T] | WriteResult | Failure
 _MAX_OPERATIONS = 100
 # A node accepts 4 MiB. The rest is left for floor tokens.
 _MAX_BYTES = 3 << 20
+# The fields that make a patch more than a plain increment.
+_ORDERED_FIELDS = {"add", "remove", "set", "clear", "context", "if_match", "if_none_match"}
 
 
 def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[list[BatchResult[T]]]:
@@ -30,7 +35,10 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
     for operation in operations:
         if "timeout" in operation.options:
             raise TypeError("an operation in a batch has no timeout of its own; set it on the bucket handle")
-        documents.append(bucket.encode(operation))
+        document = bucket.encode(operation)
+        document.pop("timeout", None)
+        encode_json(document)  # Rejects an invalid patch before any round is sent.
+        documents.append(document)
 
     # The operations of a batch cannot require a cache.
     if bucket.cache.restore and any(document["op"] != "get" for document in documents):
@@ -40,15 +48,69 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
     for index, document in enumerate(documents):
         if read := (yield from bucket.context_read(document)):
             reads[index] = read
+    rounds = _rounds(documents)
+    if len(rounds) > 1 and not bucket.floors:
+        # A round must see the earlier writes, even at levels whose quorums do not overlap.
+        bucket = bucket.session()
+    results: dict[int, BatchResult[T]] = {}
+    unknown: dict[str, ErrorCode] = {}
+    for indexes in rounds:
+        for index in indexes:
+            if code := unknown.get(documents[index]["key_b64"]):
+                results[index] = _not_sent(documents[index], code)
+        ready = {index: documents[index] for index in indexes if index not in results}
+        for index, result in (yield from _send_round(bucket, ready, reads)).items():
+            results[index] = result
+            if isinstance(result, UnknownOutcomeError):
+                unknown[documents[index]["key_b64"]] = result.code
+    return [results[index] for index in range(len(documents))]
+
+
+def _commute(first: Document, second: Document) -> bool:
+    """Returns whether two operations on one key are both gets, or both plain increments with the same lifetime."""
+    if all("increment" in document and not document.keys() & _ORDERED_FIELDS for document in (first, second)):
+        return first.get("ttl") == second.get("ttl")
+    return bool(first["op"] == second["op"] == "get")
+
+
+def _rounds(documents: list[Document]) -> list[list[int]]:
+    """Returns the positions of each round's operations."""
+    rounds: dict[int, list[int]] = {}
+    latest: dict[str, tuple[int, Document]] = {}
+    for index, document in enumerate(documents):
+        number, previous = latest.get(document["key_b64"], (0, None))
+        if previous and not _commute(previous, document):
+            number += 1
+        latest[document["key_b64"]] = number, document
+        rounds.setdefault(number, []).append(index)
+    return list(rounds.values())
+
+
+def _not_sent(document: Document, code: ErrorCode) -> RequestError:
+    detail = "not sent, because an earlier operation on this key has an unknown outcome; resolve that one first"
+    retry = {name: document.get(name) for name in ("idempotency_key", "context", "first_attempt_at")}
+    return Failure(code, detail, may_apply=False).error(may_apply=document.get("repeat", False), **retry)
+
+
+def _send_round(
+    bucket: BucketCore[T], documents: dict[int, Document], context_reads: dict[int, Document]
+) -> Plan[dict[int, BatchResult[T]]]:
+    reads = {index: context_reads[index] for index in documents if index in context_reads}
     results: dict[int, BatchResult[T]] = {}
     for index, found in (yield from _send_all(bucket, reads)).items():
         if isinstance(found, ReadResult):
             documents[index]["context"] = found.context
         elif isinstance(found, RequestError) and not bucket.may_skip_context(documents[index], found.code):
             results[index] = found
-    remaining = {index: document for index, document in enumerate(documents) if index not in results}
-    results |= yield from _send_all(bucket, remaining)
-    return [results[index] for index in range(len(documents))]
+    remaining = {index: document for index, document in documents.items() if index not in results}
+    return results | (yield from _send_all(bucket, remaining))
+
+
+def _did_not_fit(reply: _Reply[T]) -> bool:
+    """Returns whether the response had reached its limit of 8 MiB. Releases before 0.7.0 give no reason for that."""
+    if not isinstance(reply, Failure):
+        return False
+    return reply.reason is ErrorReason.BATCH_FULL or (reply.code is ErrorCode.OVERLOADED and not reply.retry_after)
 
 
 def _split(documents: dict[int, Document]) -> Iterator[dict[int, Document]]:
@@ -67,7 +129,6 @@ def _split(documents: dict[int, Document]) -> Iterator[dict[int, Document]]:
 
 def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
     for document in documents.values():
-        document.pop("timeout", None)
         document["bucket"] = bucket.name
         if document["op"] != "get":
             document.setdefault("idempotency_key", uuid.uuid4().hex)
@@ -78,16 +139,17 @@ def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dic
     return results
 
 
-def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
+def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
     """Sends one request's operations, and again those that fail with a transient error."""
     timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
-    repeats = {index for index, document in pending.items() if document.pop("repeat", False)}
-    first_attempts = {index: at for index, document in pending.items() if (at := document.pop("first_attempt_at", 0))}
+    repeats = {index for index, document in part.items() if document.pop("repeat", False)}
+    first_attempts = {index: at for index, document in part.items() if (at := document.pop("first_attempt_at", 0))}
     attempt, deadline = 0, time.monotonic() + timeout
     rate_limited = 0
+    pending = part
+    retries: dict[int, Failure] = {}
     while True:
-        attempt += 1
         documents = list(pending.values())
         sent_at = time.time()
         oldest = min((first_attempts[index] for index in pending.keys() & first_attempts), default=None)
@@ -96,8 +158,8 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
             replies, in_doubt, node = yield from _send(bucket, documents, time_left, oldest)
         except RequestError as error:
             replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
-        delays, is_full, should_leave = {}, False, False
         for (index, document), reply in zip(pending.items(), replies, strict=True):
+            retries.pop(index, None)
             if not isinstance(reply, Failure):
                 results[index] = reply
                 continue
@@ -111,24 +173,26 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
                 first_attempt_at=first_attempts.get(index),
             )
             if reply.is_transient or bucket.drop_rejected_floor(document, reply.code):
-                delays[index] = reply.retry_after
-                is_full |= reply.code is ErrorCode.OVERLOADED and not reply.retry_after
-                should_leave |= reply.code is not ErrorCode.RATE_LIMITED
-        if node is None or not delays:
+                retries[index] = reply
+        if node is None or not retries:
             break
-        if is_full and len(delays) < len(pending):
-            # The response reached a node's limit of 8 MiB, so the rest is a new request.
-            attempt, deadline = 0, time.monotonic() + timeout
-        elif should_leave:
+        rest = {index: part[index] for index, reply in zip(pending, replies, strict=True) if _did_not_fit(reply)}
+        if 0 < len(rest) < len(pending):
+            # The rest is a new request, which costs no attempt and does not wait for the other retries.
+            pending = rest
+            deadline = time.monotonic() + timeout
+            continue
+        attempt += 1
+        if any(failure.code is not ErrorCode.RATE_LIMITED for failure in retries.values()):
             bucket.nodes.leave(node)
         elif bucket.nodes.max_attempts > 1:
             # A rate limit costs time, but no attempt.
             attempt -= 1
             rate_limited += 1
-        delay = max(delays.values()) + backoff(attempt + rate_limited)
+        delay = max(failure.retry_after for failure in retries.values()) + backoff(attempt + rate_limited)
         if attempt >= bucket.nodes.max_attempts or time.monotonic() + delay >= deadline:
             break
-        pending = {index: pending[index] for index in delays}
+        pending = {index: part[index] for index in retries}
         yield Sleep(delay)
     return results
 

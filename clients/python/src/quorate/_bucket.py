@@ -157,6 +157,10 @@ class BucketCore(Generic[T]):
             read = {"op": "get", "key_b64": document["key_b64"], "r": "one", "floor": ",".join(tokens[:_MAX_FLOORS])}
             request = wire.object_request(self.name, read)
             result = yield from self.nodes.call(request, wire.result_document, document.get("timeout"))
+            if self.floors:
+                # The other operations of a batch on this key then need no such read.
+                self.floors.record(document["key_b64"], tokens[:_MAX_FLOORS], result["floor"])
+                held = [*held, result["floor"]]
             tokens = [result["floor"], *tokens[_MAX_FLOORS:]]
         if tokens:
             document["floor"] = ",".join(tokens)

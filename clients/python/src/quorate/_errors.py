@@ -66,6 +66,7 @@ class ErrorCode(StrEnum):
 class ErrorReason(StrEnum):
     """The specific cause, for errors that share a code."""
 
+    BATCH_FULL = auto()
     BUCKET_FULL = auto()
     CHANGES_DISABLED = auto()
     CONTEXT_OUTDATED = auto()

@@ -29,7 +29,13 @@ class IndexProgress:
     state: Literal["building", "built", "unreachable"]
     percent: int
     not_indexed: int
-    """Values that were not JSON or lacked a field, among those that the member has handled since it started."""
+    """The member's current values that have no row, unless an empty array is the only cause."""
+    truncated: int = 0
+    """The member's values that have array elements beyond the 1,000th, which are not indexed."""
+    bytes: int = 0
+    """The size of the member's index entries."""
+    counted: bool = False
+    """Whether `not_indexed`, `truncated` and `bytes` are complete. Never true for a node of release 0.6.0."""
 
 
 @dataclass(frozen=True)
@@ -42,6 +48,8 @@ class IndexStatus:
     ready: bool
     """Whether enough reachable replicas have built the index for a query at the bucket's `r`."""
     members: list[IndexProgress]
+    version: int = 1
+    """1 for an index that was created while a member ran release 0.6.0, otherwise 2."""
 
 
 def check_index_name(name: str) -> str:
@@ -55,8 +63,9 @@ def _path(bucket: BucketCore[Any], name: str) -> str:
 
 
 def _decode_status(body: Document) -> IndexStatus:
-    members = [IndexProgress(m["node"], m["state"], m["percent"], m["not_indexed"]) for m in body["members"]]
-    return IndexStatus(body["name"], body["fields"], body["scope"], body["ready"], members)
+    known = IndexProgress.__annotations__.keys()
+    members = [IndexProgress(**{name: member[name] for name in known & member.keys()}) for member in body["members"]]
+    return IndexStatus(body["name"], body["fields"], body["scope"], body["ready"], members, body.get("version", 1))
 
 
 def ensure_index(

@@ -1,8 +1,8 @@
 """The listing that follows a secondary index."""
 
 import math
-from collections.abc import Sequence
-from typing import TypeVar
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
 
 from ._bucket import BucketCore
 from ._codecs import encode_json
@@ -10,13 +10,13 @@ from ._explain import Explain
 from ._indexes import check_index_name
 from ._operations import Key, checked
 from ._results import Row, Scalar
-from ._streams import OrderOptions, Pages, decode_entries
+from ._streams import LimitOptions, OrderOptions, Pages, ScanOptions, decode_entries
 from ._wire import Document
 
 T = TypeVar("T")
 
 
-class QueryOptions(OrderOptions, total=False):
+class _MatchOptions(ScanOptions, total=False):
     """An operand of `None` is JSON's null, so omit one that should not apply."""
 
     eq: Scalar | Sequence[Scalar]
@@ -25,11 +25,29 @@ class QueryOptions(OrderOptions, total=False):
     """The inclusive lower bound of the next field, also with `reverse`."""
     below: Scalar
     """The exclusive upper bound of the next field, also with `reverse`."""
+    through: Scalar
+    """The inclusive upper bound of the next field, instead of `below`."""
+    begins_with: str
+    """The start of the string in the next field."""
     prefix: Key
     """Filters the keys, and names the group if the index has that scope."""
 
 
+class QueryCountOptions(_MatchOptions, LimitOptions):
+    pass
+
+
+class QueryPageOptions(_MatchOptions, OrderOptions):
+    pass
+
+
+class QueryOptions(QueryPageOptions, LimitOptions):
+    pass
+
+
 def _encode_operand(name: str, operand: object) -> str:
+    if name == "begins_with" and not isinstance(operand, str):
+        raise TypeError(f"begins_with must be a str, got {type(operand).__name__}")
     if not isinstance(operand, Scalar):
         raise TypeError(f"an operand of {name} must be a str, int, float, bool or None, got {type(operand).__name__}")
     if isinstance(operand, float) and not math.isfinite(operand):
@@ -38,17 +56,24 @@ def _encode_operand(name: str, operand: object) -> str:
 
 
 class Query(Pages[T, Row[T]]):
-    def __init__(self, bucket: BucketCore[T], index: str, options: QueryOptions) -> None:
-        given = checked(options, QueryOptions)
-        super().__init__(bucket, given.get("prefix", ""), given, values=True)
+    def __init__(
+        self,
+        bucket: BucketCore[T],
+        index: str,
+        options: Mapping[str, Any],
+        allowed: type = QueryOptions,
+        *,
+        values: bool,
+    ) -> None:
+        given = checked(options, allowed)
+        super().__init__(bucket, given.get("prefix", ""), given, values=values)
         self._query["index"] = check_index_name(index)
         eq = options.get("eq", [])
         operands = eq if isinstance(eq, list | tuple) else [eq]
         self._query["eq"] = [_encode_operand("eq", operand) for operand in operands]
-        if "from_" in options:
-            self._query["from"] = _encode_operand("from_", options["from_"])
-        if "below" in options:
-            self._query["below"] = _encode_operand("below", options["below"])
+        for name in ("from_", "below", "through", "begins_with"):
+            if name in options:
+                self._query[name.removesuffix("_")] = _encode_operand(name, options[name])
 
     def _decode(self, items: list[Document], explain: Explain | None) -> list[Row[T]]:
         entries = decode_entries(items, self._bucket.codec, explain)

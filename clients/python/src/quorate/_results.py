@@ -78,6 +78,15 @@ class Row(Entry[T]):
 
 
 @dataclass(frozen=True)
+class Page(Generic[T]):
+    """A page of a listing or query. Only the last one has fewer items than the limit, and it can be empty."""
+
+    items: list[T]
+    cursor: str | None
+    """The position of the next page, or `None` at the end."""
+
+
+@dataclass(frozen=True)
 class WriteResult:
     """An acknowledged put or delete."""
 

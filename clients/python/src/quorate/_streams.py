@@ -2,6 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Generic, TypedDict, TypeVar
 
@@ -14,10 +15,11 @@ from ._errors import ErrorCode, IncompleteListingError, RequestError
 from ._explain import Explain, decode_explain
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
-from ._results import ChangePage, Entry, ReadResult
+from ._results import ChangePage, Entry, Page, ReadResult
 from ._wire import Document
 
 T = TypeVar("T")
+R = TypeVar("R")
 Item = TypeVar("Item")
 
 # Seconds for which a node holds a waiting request. A frozen node goes unnoticed for as long.
@@ -27,28 +29,46 @@ _MAX_OUTAGE = 30
 _PAGE_SIZE = 1000
 
 
-class _PageOptions(TypedDict, total=False):
-    page_size: int
+class _RequestOptions(TypedDict, total=False):
     timeout: Duration
     explain: bool
 
 
-class OrderOptions(_PageOptions, total=False):
+class ScanOptions(_RequestOptions, total=False):
     r: Level
+
+
+class OrderOptions(TypedDict, total=False):
+    page_size: int
     reverse: bool
+
+
+class LimitOptions(TypedDict, total=False):
     limit: int
-    """The most keys to return."""
+    """The most keys to return or count."""
 
 
-class ListOptions(OrderOptions, total=False):
-    allow_gaps: bool
+class _RangeOptions(ScanOptions, total=False):
     start: Key
     """The inclusive lower bound, also with `reverse`."""
     end: Key
     """The exclusive upper bound, also with `reverse`."""
 
 
-class FeedOptions(_PageOptions, total=False):
+class CountOptions(_RangeOptions, LimitOptions):
+    pass
+
+
+class ListPageOptions(_RangeOptions, OrderOptions, total=False):
+    allow_gaps: bool
+
+
+class ListOptions(ListPageOptions, LimitOptions):
+    pass
+
+
+class FeedOptions(_RequestOptions, total=False):
+    page_size: int
     cursor: str | None
     follow: bool
 
@@ -99,7 +119,7 @@ class Pages(Stream[Item], Generic[T, Item]):
     def __init__(self, bucket: BucketCore[T], prefix: Key, options: dict[str, Any], *, values: bool) -> None:
         self._bucket = bucket
         self._options = bucket.defaults | options
-        self._query = _page_query(prefix, self._options, values=values) | {"compact": True}
+        self._query: dict[str, Any] = _page_query(prefix, self._options, values=values) | {"compact": True}
         for bound in ("start", "end"):
             if self._options.get(bound) is not None:
                 self._query[f"{bound}_b64"] = wire.encode_key(self._options[bound], is_prefix=True)
@@ -111,6 +131,45 @@ class Pages(Stream[Item], Generic[T, Item]):
     @abstractmethod
     def _decode(self, items: list[Document], explain: Explain | None) -> list[Item]: ...
 
+    def page(self, limit: int, cursor: str | None) -> Plan[Page[Item]]:
+        """Reads `limit` items after `cursor`, in as many requests as that takes."""
+        if not isinstance(limit, int) or limit < 1:
+            raise ValueError(f"the limit of a page must be a positive int, got {limit!r}")
+        self._left = limit
+        if cursor is not None:
+            self._query["cursor"] = cursor
+        items: list[Item] = []
+        while not self.is_done:
+            items += yield from self._request()
+        return Page(items, self._query["cursor"])
+
+    def count(self) -> Plan[int]:
+        def decode(response: httpx.Response) -> tuple[int, str | None]:
+            part = response.json()
+            return part["count"], part["cursor"]
+
+        del self._query["compact"]
+        self._query["count"] = True
+        total = 0
+        while not self.is_done:
+            if self._left is not None:
+                self._query["limit"] = self._left
+            count, cursor = yield from self._call(decode)
+            self._advance(count, cursor)
+            total += count
+        return total
+
+    def _call(self, decode: Callable[[httpx.Response], R]) -> Plan[R]:
+        request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
+        request.explain = self._options.get("explain", False)
+        return self._bucket.nodes.call(request, decode, self._options.get("timeout"))
+
+    def _advance(self, count: int, cursor: str | None) -> None:
+        if self._left is not None:
+            self._left -= count
+        self._query["cursor"] = cursor
+        self.is_done = cursor is None or self._left == 0
+
     def _request(self) -> Plan[list[Item]]:
         def decode(response: httpx.Response) -> tuple[list[Item], str | None, list[int], Explain | None]:
             page = response.json()
@@ -120,11 +179,8 @@ class Pages(Stream[Item], Generic[T, Item]):
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
-        request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
-        request.explain = self._options.get("explain", False)
-        timeout = self._options.get("timeout")
         try:
-            entries, cursor, missing, explain = yield from self._bucket.nodes.call(request, decode, timeout)
+            entries, cursor, missing, explain = yield from self._call(decode)
         except RequestError as refusal:
             # Releases before 0.6.0 reject `compact`.
             if refusal.code != ErrorCode.BAD_PARAMETER or not self._query.pop("compact", False):
@@ -136,15 +192,21 @@ class Pages(Stream[Item], Generic[T, Item]):
             )
             error.explain = explain
             raise error
-        if self._left is not None:
-            self._left -= len(entries)
-        self._query["cursor"], self.is_done = cursor, cursor is None or self._left == 0
+        self._advance(len(entries), cursor)
         return entries
 
 
 class Listing(Pages[T, Entry[T]]):
-    def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
-        super().__init__(bucket, prefix, checked(options, ListOptions), values=values)
+    def __init__(
+        self,
+        bucket: BucketCore[T],
+        prefix: Key,
+        options: Mapping[str, Any],
+        allowed: type = ListOptions,
+        *,
+        values: bool,
+    ) -> None:
+        super().__init__(bucket, prefix, checked(options, allowed), values=values)
 
     def _decode(self, items: list[Document], explain: Explain | None) -> list[Entry[T]]:
         return decode_entries(items, self._bucket.codec, explain)

@@ -10,7 +10,7 @@ from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
-from ._delete_range import DeleteRangeOptions, delete_range
+from ._delete_range import DeleteRangeOptions, delete_range, rejects_empty_bounds
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
 from ._indexes import IndexScope, IndexStatus, drop_index, ensure_index, indexes
@@ -39,10 +39,10 @@ from ._operations import (
 )
 from ._plan import Plan
 from ._problems import Reporter
-from ._query import Query, QueryOptions
-from ._results import ChangePage, Entry, ReadResult, Row, WriteResult
+from ._query import Query, QueryCountOptions, QueryOptions, QueryPageOptions
+from ._results import ChangePage, Entry, Page, ReadResult, Row, WriteResult
 from ._runners import BlockingRunner
-from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
+from ._streams import CountOptions, Feed, FeedOptions, Listing, ListOptions, ListPageOptions, Stream, Watch
 from ._trace import background_context
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
 
@@ -148,10 +148,14 @@ class Bucket(Generic[T]):
         """Deletes the keys with a prefix, and returns their number. It is not atomic."""
         return self._client._run(delete_range(self._core, options, prefix=prefix))
 
+    @rejects_empty_bounds
     def delete_range(
         self, start: Key = "", end: Key | None = None, *, prefix: Key = "", **options: Unpack[DeleteRangeOptions]
     ) -> int:
-        """Deletes the keys from `start` and below `end`, and returns their number. It is not atomic."""
+        """Deletes the keys from `start` and below `end`, and returns their number. It is not atomic.
+
+        Omit a bound that should not apply. Passing `None` or an empty one is an error.
+        """
         return self._client._run(delete_range(self._core, options, prefix=prefix, start=start, end=end))
 
     def update(self, key: Key, function: Callable[[list[T]], T], **options: Unpack[UpdateOptions]) -> T:
@@ -170,7 +174,7 @@ class Bucket(Generic[T]):
         return self._client._run(self._core.read(Patch(key, **options)))
 
     def batch(self, operations: Iterable[Operation[T]]) -> list[BatchResult[T]]:
-        """Runs independent operations, and returns the result or error of each, in order. It is not atomic."""
+        """Runs operations, those on one key in order, and returns the result or error of each. It is not atomic."""
         return self._client._run(batch(self._core, operations))
 
     def transact(
@@ -215,7 +219,45 @@ class Bucket(Generic[T]):
 
     def query(self, index: str, **options: Unpack[QueryOptions]) -> Iterator[Row[T]]:
         """Lists the matching rows of an index by term and key, or in reverse. An operand of `None` is JSON's null."""
-        return self._iterate(Query(self._core, index, options))
+        return self._iterate(Query(self._core, index, options, values=True))
+
+    def query_keys(self, index: str, **options: Unpack[QueryOptions]) -> Iterator[Key]:
+        """Lists the key of each row of `query`, without transferring values."""
+        return (row.key for row in self._iterate(Query(self._core, index, options, values=False)))
+
+    def keys_page(
+        self, prefix: Key = "", *, limit: int, cursor: str | None = None, **options: Unpack[ListPageOptions]
+    ) -> Page[Key]:
+        """Returns the `limit` items of `keys` that follow the `cursor` of an earlier page."""
+        page = self._client._run(Listing(self._core, prefix, options, values=False).page(limit, cursor))
+        return Page([entry.key for entry in page.items], page.cursor)
+
+    def entries_page(
+        self, prefix: Key = "", *, limit: int, cursor: str | None = None, **options: Unpack[ListPageOptions]
+    ) -> Page[Entry[T]]:
+        """Returns the `limit` items of `entries` that follow the `cursor` of an earlier page."""
+        return self._client._run(Listing(self._core, prefix, options, values=True).page(limit, cursor))
+
+    def query_page(
+        self, index: str, *, limit: int, cursor: str | None = None, **options: Unpack[QueryPageOptions]
+    ) -> Page[Row[T]]:
+        """Returns the `limit` items of `query` that follow the `cursor` of an earlier page."""
+        return self._client._run(Query(self._core, index, options, values=True).page(limit, cursor))
+
+    def query_keys_page(
+        self, index: str, *, limit: int, cursor: str | None = None, **options: Unpack[QueryPageOptions]
+    ) -> Page[Key]:
+        """Returns the `limit` items of `query_keys` that follow the `cursor` of an earlier page."""
+        page = self._client._run(Query(self._core, index, options, values=False).page(limit, cursor))
+        return Page([row.key for row in page.items], page.cursor)
+
+    def count(self, prefix: Key = "", **options: Unpack[CountOptions]) -> int:
+        """Counts the keys of a prefix or range, up to `limit`."""
+        return self._client._run(Listing(self._core, prefix, options, CountOptions, values=False).count())
+
+    def query_count(self, index: str, **options: Unpack[QueryCountOptions]) -> int:
+        """Counts the rows of `query`, up to `limit`. A key with two matching array elements counts twice."""
+        return self._client._run(Query(self._core, index, options, QueryCountOptions, values=False).count())
 
     def watch(self, key: Key, **options: Unpack[ReadOptions]) -> Iterator[ReadResult[T]]:
         """Yields the key's state now and after each change. It may skip states."""
