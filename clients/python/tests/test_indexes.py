@@ -139,14 +139,13 @@ def test_invalid_arguments_are_not_sent():
     assert not requests
 
 
-@pytest.mark.parametrize("bound", [None, "", b"", 0, 7, False, []])
+@pytest.mark.parametrize("bound", [None, 0, 7, False, []])
 def test_a_delete_rejects_a_bound_that_is_no_key(connect, bound):
     with replying({"deleted": 0, "cursor": None}) as (url, requests):
         bucket = connect(url, "b")
         for call in [
-            lambda: bucket.delete_range("a", bound),
             lambda: bucket.delete_range(bound, "z"),
-            lambda: bucket.delete_range(start="a", end=bound),
+            lambda: bucket.delete_range(start="a", end="" if bound is None else bound),
             lambda: bucket.delete_range(start=bound, end="z"),
             lambda: bucket.delete_range("a", prefix=bound),
             lambda: bucket.delete_range("a", below=bound),
@@ -163,7 +162,7 @@ def test_a_delete_rejects_a_bound_that_is_no_key(connect, bound):
 def test_a_delete_can_omit_a_bound(cluster, connect, key):
     bucket = connect(cluster.endpoints, key)
     bucket.batch(Put(name, 0) for name in "abcd")
-    assert [bucket.delete_range(end="b"), bucket.delete_range("d"), bucket.delete_range(prefix="c")] == [1, 1, 1]
+    assert [bucket.delete_range("", "b"), bucket.delete_range("d", None), bucket.delete_range(prefix="c")] == [1, 1, 1]
     assert bucket.keys(r="all") == ["b"]
 
 

@@ -121,7 +121,7 @@ export class Bucket<T> {
   /**
    * Deletes the keys from `start` and below `end`, and returns their number. It is not atomic.
    *
-   * Omit a bound that should not apply. One that is `undefined`, `null` or empty is an error.
+   * Omit a bound that should not apply. One that is `undefined` or `null` is an error.
    */
   deleteRange(range: KeyRange, options: DeleteRangeOptions = {}): Promise<number> {
     return deleteRange(this.#core, range, options);

@@ -6,20 +6,19 @@ import { type Reply, required } from './decode.js';
 import { encodeKey } from './encode.js';
 import { NotAppliedError, UnknownOutcomeError } from './errors.js';
 import type { DeleteRangeOptions, KeyRange } from './options.js';
+import { encodePrefix } from './streams.js';
 
 function decode({ body }: Reply) {
   const { deleted, cursor } = JSON.parse(body) as { deleted?: number; cursor: string | null };
   return { deleted: required('deleted', deleted), cursor: cursor ?? undefined };
 }
 
-/** Encodes a bound unless it is omitted. One that is empty by mistake must not widen the range. */
+/** Encodes a bound unless it is omitted. One that is undefined by mistake must not widen the range. */
 function encodeBound(range: KeyRange, name: keyof KeyRange): string | undefined {
   if (!(name in range)) return undefined;
   const bound = range[name];
-  if (bound) return encodeKey(bound);
-  const message = `a delete needs a non-empty ${name} of 1 to 1024 bytes, got ${bound === '' ? "''" : bound}`;
-  const advice = 'deleteRange ignores only an omitted bound';
-  throw new (bound === '' ? RangeError : TypeError)(`${message}; ${advice}`);
+  if (bound || bound === '') return name === 'end' ? encodeKey(bound) : encodePrefix(bound);
+  throw new TypeError(`${name} must be a string or bytes, got ${bound}; omit a bound that should not apply`);
 }
 
 export async function deleteRange<T>(core: Core<T>, range: KeyRange, options: DeleteRangeOptions): Promise<number> {

@@ -49,7 +49,7 @@ const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain
     return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
   });
 
-const encodePrefix = (prefix: Key | undefined) =>
+export const encodePrefix = (prefix: Key | undefined) =>
   prefix === undefined || prefix.length === 0 ? undefined : encodeKey(prefix);
 
 /** Returns a function that makes a stream's requests. After the first, it repeats them during an outage. */

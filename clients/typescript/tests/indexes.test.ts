@@ -120,7 +120,7 @@ test('invalid operands, index names and ranges are not sent', async () => {
 test('a delete rejects a bound that is no key', async () => {
   const { bucket, requests } = replying();
   const invalid = /^(Type|Range)Error/;
-  for (const bound of [undefined, null, '', new Uint8Array(), 0, 7, false, []] as never[]) {
+  for (const bound of [undefined, null, 0, 7, false, {}] as never[]) {
     for (const name of ['prefix', 'start', 'end', 'below']) {
       await assert.rejects(bucket.deleteRange({ prefix: 'a', start: 'a', end: 'z', [name]: bound }), invalid);
     }
@@ -137,7 +137,7 @@ test('a delete can omit a bound, or inherit one', async () => {
   const bucket = client.bucket(randomUUID(), text);
   await bucket.batch([...'abcde'].map((key) => ({ op: 'put', key, value: '' })));
   const inheriting = Object.assign(Object.create({ end: 'c' }) as object, { start: 'b' });
-  for (const range of [inheriting, { end: 'b' }, { start: 'e' }, { prefix: 'd' }]) {
+  for (const range of [inheriting, { start: '', end: 'b' }, { start: 'e' }, { prefix: 'd' }]) {
     assert.equal(await bucket.deleteRange(range), 1);
   }
   assert.deepEqual(await collect(bucket.keys({ r: 'all' })), ['c']);

@@ -1,9 +1,6 @@
 """The plan that deletes a prefix or range, page by page."""
 
-import functools
-import inspect
-from collections.abc import Callable
-from typing import Any, TypedDict, TypeVar, cast
+from typing import Any, TypedDict
 
 import httpx
 
@@ -13,8 +10,6 @@ from ._errors import NotAppliedError, UnknownOutcomeError
 from ._operations import Duration, Key, Level, checked
 from ._plan import Plan
 
-Method = TypeVar("Method", bound=Callable[..., Any])
-
 
 class DeleteRangeOptions(TypedDict, total=False):
     r: Level
@@ -22,22 +17,6 @@ class DeleteRangeOptions(TypedDict, total=False):
     page_size: int
     timeout: Duration
     """The time for each page."""
-
-
-def rejects_empty_bounds(method: Method) -> Method:
-    """Rejects a bound that is passed as `None` or empty, which the method could not distinguish from its default."""
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        for name, bound in inspect.signature(method).bind(*args, **kwargs).arguments.items():
-            if name in ("prefix", "start", "end") and not bound:
-                error = ValueError if isinstance(bound, Key) else TypeError
-                raise error(f"{name} must be a key of 1 to 1024 bytes, got {bound!r}; omit it to delete without it")
-        return method(*args, **kwargs)
-
-    async def call_async(*args: Any, **kwargs: Any) -> Any:
-        return await call(*args, **kwargs)
-
-    return cast(Method, functools.wraps(method)(call_async if inspect.iscoroutinefunction(method) else call))
 
 
 def _decode(response: httpx.Response) -> tuple[int, str | None]:

@@ -10,7 +10,7 @@ from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
-from ._delete_range import DeleteRangeOptions, delete_range, rejects_empty_bounds
+from ._delete_range import DeleteRangeOptions, delete_range
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
 from ._indexes import IndexScope, IndexStatus, drop_index, ensure_index, indexes
@@ -148,13 +148,12 @@ class Bucket(Generic[T]):
         """Deletes the keys with a prefix, and returns their number. It is not atomic."""
         return self._client._run(delete_range(self._core, options, prefix=prefix))
 
-    @rejects_empty_bounds
     def delete_range(
         self, start: Key = "", end: Key | None = None, *, prefix: Key = "", **options: Unpack[DeleteRangeOptions]
     ) -> int:
         """Deletes the keys from `start` and below `end`, and returns their number. It is not atomic.
 
-        Omit a bound that should not apply. Passing `None` or an empty one is an error.
+        An empty `start` or `prefix`, or an `end` of `None`, excludes no key.
         """
         return self._client._run(delete_range(self._core, options, prefix=prefix, start=start, end=end))
 
