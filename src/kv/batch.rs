@@ -442,6 +442,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn most_batches_run_one_write_with_a_large_result_at_a_time() {
+        let kv = Slow::default();
+        let slots = BatchSlots::new(50);
+        let options = WriteOptions { return_body: true, ..WriteOptions::default() };
+        let put = |key: usize| Operation::Put(id(&key.to_string()), vec![0; 20_000].into(), options.clone());
+        let batches = (0..10).map(|batch| run_in(&kv, &slots, (8 * batch..8 * batch + 8).map(put).collect()));
+        futures_util::future::join_all(batches).await;
+        assert_eq!((kv.peak.load(Ordering::Relaxed), kv.kv.len()), (9 + window::NARROW, 80));
+    }
+
+    #[tokio::test]
     async fn operations_that_the_batch_itself_crowds_out_run_again() {
         for (capacity, stored) in [(10, MAX_BATCH_OPS), (0, 0)] {
             let kv = Slow { capacity: Some(capacity), ..Slow::default() };

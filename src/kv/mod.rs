@@ -79,7 +79,7 @@ pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
 };
 pub use near_cache::{NearCache, NearCacheStats};
-pub(crate) use range::SMALL_PAGE_BYTES;
+pub(crate) use range::{FEW_KEYS, SMALL_PAGE_BYTES};
 pub use range::{RangeKey, RangePage};
 pub use reason::ErrorReason;
 pub use request::{Patch, WriteRequest};

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
 use crate::protocol::types::{Bucket, ListRange, PageSize};
 
-/// A page of up to this many keys of one group or index ends at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
-const FEW_KEYS: usize = 100;
+/// A page of up to this many keys of one group or index can end at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
+pub(crate) const FEW_KEYS: usize = 100;
 pub(crate) const SMALL_PAGE_BYTES: usize = 256 << 10;
 
 /// A key in a [`RangePage`].
@@ -99,8 +99,10 @@ impl ListRange {
     }
 
     pub(crate) fn has_small_pages(&self, options: &ListOptions, group_by: Option<char>) -> bool {
-        self.page_size == PageSize::Small
-            || options.limit <= FEW_KEYS && (self.index.is_some() || self.is_in_one_group(options, group_by))
+        // The first page of a query may be large, because only a result of one page is exact.
+        let is_read =
+            if self.index.is_some() { options.cursor.is_some() } else { self.is_in_one_group(options, group_by) };
+        self.page_size == PageSize::Small || options.limit <= FEW_KEYS && is_read
     }
 
     /// Validates a request, and returns the position after which its page starts.

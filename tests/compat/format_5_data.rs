@@ -88,7 +88,11 @@ pub(crate) async fn assert_indexes(servers: &[Server]) {
         assert_query(reader, &format!("index=by-tag&eq=%22via{index}%22"), |_| true).await;
         assert_query(reader, "index=by-tag&eq=%22first%22", |_| false).await;
     }
-    // An index of version 2 would give this value a row.
+}
+
+/// Checks that the indexes keep version 1, in which an array in a later field gives no row.
+pub(crate) async fn assert_first_version(servers: &[Server]) {
+    let running: Vec<&Server> = servers.iter().filter(|server| server.is_running()).collect();
     let later_array = json!({"tags": "later", "rank": [1]}).to_string();
     send(request(running[0], Method::PUT, &format!("films/{}?timeout=10s", key(0))).body(later_array)).await;
     for server in &running {

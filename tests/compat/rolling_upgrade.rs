@@ -257,6 +257,7 @@ async fn upgrade_from(release: Release) {
     let mut check_buckets = async |servers: &[Server], stage: String| {
         if release.has_format_5() {
             format_5_data::assert_indexes(servers).await;
+            format_5_data::assert_first_version(servers).await;
         }
         if let Some(caches) = &mut caches {
             caches.check(servers, &stage).await;

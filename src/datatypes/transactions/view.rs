@@ -197,12 +197,10 @@ impl View {
         self.set(id, value.map(|value| Entry { value, written_at: self.now, ..Entry::default() }));
     }
 
-    /// Returns whether this run's writes to the clients' keys are larger than the values that they replace.
-    pub(crate) fn grows_bucket(&self) -> bool {
+    /// Returns whether this run's writes to the clients' keys are larger than the values that they replace, by `size_of`.
+    pub(crate) fn grows_bucket(&self, size_of: impl Fn(&ObjectId, &Entry) -> u64) -> bool {
         let growth = |(id, new): (&ObjectId, &Option<Entry>)| {
-            let size = |entry: &Option<Entry>| {
-                entry.as_ref().map_or(0, |entry| (id.key.as_bytes().len() + entry.value.len()) as i64)
-            };
+            let size = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| size_of(id, entry) as i64);
             size(new) - self.known.get(id).map_or(0, |old| size(&old.entry))
         };
         self.writes.iter().filter(|(id, _)| id.bucket.parent().is_none()).map(growth).sum::<i64>() > 0

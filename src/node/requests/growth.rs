@@ -4,11 +4,28 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::atomic::AtomicRequests;
-use crate::datatypes::atomic::{Action, Operation};
+use crate::datatypes::atomic::{Action, Entry, Operation};
 use crate::datatypes::transactions::View;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::usage::Quota;
 use crate::kv::{Condition, Error, WriteRequest};
+use crate::node::state::NodeState;
+use crate::protocol::index::EntryCodec;
+use crate::protocol::types::ObjectId;
+
+/// Returns the bytes of a key, its value and their entries in the bucket's indexes.
+fn stored_size(node: &NodeState, id: &ObjectId, value: &[u8], content_type: Option<&str>) -> u64 {
+    let key = id.key.as_bytes();
+    let layout = node.layout_manager.newest();
+    let indexes = layout.iter().flat_map(|layout| layout.indexes_of(&id.bucket));
+    let entries =
+        indexes.map(|index| EntryCodec::new(&index.spec, index.version, None).size_of(key, value, content_type));
+    (key.len() + value.len() + entries.sum::<usize>()) as u64
+}
+
+fn size_of_entry(node: &NodeState, id: &ObjectId, entry: &Entry) -> u64 {
+    stored_size(node, id, &entry.value, entry.content_type.as_deref())
+}
 
 /// Refuses a compare-and-set that would enlarge its value in a full bucket. Others pass, so that locks are renewed.
 pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut WriteRequest) -> Result<(), Error> {
@@ -18,8 +35,10 @@ pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut Wri
     let began = clock.now();
     let read = atomic.apply_at_quorum(&request.id, Operation::new(Action::Read), request.options.timeout / 2);
     let current = Box::pin(read).await?;
+    let old_size = current.entry.map_or(0, |entry| size_of_entry(&atomic.node, &request.id, &entry));
+    let new_size = stored_size(&atomic.node, &request.id, &value.bytes, value.content_type.as_deref());
     // With another version, the write fails its condition or is a repeat.
-    if current.version == version && current.entry.is_none_or(|entry| entry.value.len() < value.bytes.len()) {
+    if current.version == version && old_size < new_size {
         return Err(quota.error());
     }
     request.options.timeout = request.options.timeout.saturating_sub(clock.now().since(began));
@@ -28,14 +47,15 @@ pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut Wri
 
 /// A transaction that writes nothing if it would enlarge a full bucket.
 pub(super) struct WithinQuota<'a> {
+    node: &'a NodeState,
     body: &'a dyn Body,
     reached: Option<Quota>,
     is_refused: AtomicBool,
 }
 
 impl<'a> WithinQuota<'a> {
-    pub(super) const fn new(body: &'a dyn Body, reached: Option<Quota>) -> Self {
-        Self { body, reached, is_refused: AtomicBool::new(false) }
+    pub(super) const fn new(node: &'a NodeState, body: &'a dyn Body, reached: Option<Quota>) -> Self {
+        Self { node, body, reached, is_refused: AtomicBool::new(false) }
     }
 
     /// Fails if the writes of the last run were discarded.
@@ -47,7 +67,7 @@ impl<'a> WithinQuota<'a> {
 impl Body for WithinQuota<'_> {
     fn run(&self, view: &mut View) -> Output {
         let output = self.body.run(view);
-        let is_refused = self.reached.is_some() && view.grows_bucket();
+        let is_refused = self.reached.is_some() && view.grows_bucket(|id, entry| size_of_entry(self.node, id, entry));
         self.is_refused.store(is_refused, Relaxed);
         if is_refused {
             view.discard_writes();

@@ -67,7 +67,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         durable: request.durable,
         trace: request.trace,
     };
-    let body = WithinQuota::new(&plan, atomic.node.usage.meter.reached_quota(bucket));
+    let body = WithinQuota::new(&atomic.node, &plan, atomic.node.usage.meter.reached_quota(bucket));
     let output = run(atomic, bucket, &body, options).await?;
     body.check()?;
     let answer = plan.answer(output);

@@ -55,6 +55,12 @@ impl EntryCodec {
         entry
     }
 
+    /// Returns the bytes of a value's entries.
+    pub(crate) fn size_of(&self, key: &[u8], value: &[u8], content_type: Option<&str>) -> usize {
+        let rows = self.rows(value, content_type, &mut Skipped::default());
+        rows.iter().map(|row| self.entry(key, row)).collect::<BTreeSet<_>>().iter().map(Vec::len).sum()
+    }
+
     pub(super) fn encode_group(&self, key: &[u8], out: &mut Vec<u8>) {
         if let Some(group) = self.delimiter.and_then(|delimiter| key.split(|byte| *byte == delimiter).next()) {
             out.extend_from_slice(&blake3::hash(group).as_bytes()[..GROUP_BYTES]);

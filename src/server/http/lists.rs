@@ -25,7 +25,7 @@ use crate::kv::ErrorReason;
 use crate::kv::usage::MIN_RETRY_DELAY;
 use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
-use crate::kv::{Error, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
+use crate::kv::{Error, ErrorCode, FEW_KEYS, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
 use crate::platform::request::Continuation;
 use crate::protocol::types::{Bucket, PageSize};
 use crate::server::listener::response_budget::Reservation;
@@ -143,9 +143,14 @@ async fn fetch_page<'a>(
     if is_small || page.cursor.is_none() || page.keys.len() >= options.limit || spent > options.timeout / 4 {
         return Ok((page, reservation));
     }
-    drop((page, reservation));
+    drop(reservation);
     let _same_request = Continuation::begin();
-    fetch(PageSize::Large, options.timeout - spent).await
+    match fetch(PageSize::Large, options.timeout - spent).await {
+        Err(error) if error.code == ErrorCode::Overloaded && options.limit <= FEW_KEYS => {
+            Ok((page, api.responses.reservation()))
+        }
+        fetched => fetched,
+    }
 }
 
 fn document(bucket: &Bucket, page: &RangePage) -> RangePageDocument {

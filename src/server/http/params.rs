@@ -230,17 +230,14 @@ impl<'a> Query<'a> {
             let refusal = |name| format!("{name} needs the parameter index; start and end bound the keys themselves");
             return stray.map_or(Ok(None), |name| Err(Problem::bad_parameter(refusal(name))));
         };
-        let begins_with = self.operands("begins_with")?.pop().map(|operand| match operand {
-            serde_json::Value::String(start) => Ok(start),
-            other => Err(Problem::bad_parameter(format!("begins_with must be a string in double quotes, got {other}"))),
-        });
+        let begins_with = self.operands("begins_with")?.pop();
         Ok(Some(IndexQuery {
             name: name.to_owned(),
             eq: self.operands("eq")?,
             from: self.operands("from")?.pop(),
             below: self.operands("below")?.pop(),
             through: self.operands("through")?.pop(),
-            begins_with: begins_with.transpose()?,
+            begins_with: begins_with.and_then(|start| start.as_str().map(str::to_owned)),
         }))
     }
 
@@ -249,6 +246,10 @@ impl<'a> Query<'a> {
             // An operand's quotes need an encoder, and most encoders write a space as `+`.
             let bytes = decode_data(name, &raw.replace('+', "%20"))?;
             let json = str::from_utf8(&bytes).map_err(|_| Problem::bad_parameter(format!("{name} is not UTF-8")))?;
+            if name == "begins_with" && serde_json::from_str::<String>(json).is_err() {
+                let detail = format!("begins_with must be a string in double quotes, got {}", excerpt(json));
+                return Err(Problem::bad_parameter(detail));
+            }
             Ok(parse_operand(name, json).map_err(Error::from)?)
         };
         self.0.iter().filter(|(candidate, _)| *candidate == name).map(|(_, raw)| parse(raw)).collect()

@@ -12,11 +12,17 @@ use crate::usage::Cluster;
 async fn entries_count_toward_the_quota_until_they_are_dropped() {
     let _cpu = cpu::shared().await;
     let app = App::start(&[]).await;
-    app.0.create("", "small", json!({"mode": "lww", "max_bytes": 1 << 17})).await;
+    app.0.create("", "small", json!({"mode": "linearizable", "max_bytes": 1 << 17})).await;
     app.create_index("small", &["/n"]).await;
-    app.send(&format!("PUT /v1/kv/small/{}?w=all", "k".repeat(200)), json!({"n": Vec::from_iter(0..1000)})).await;
+    let text = app.0.call(0, "", "PUT /v1/kv/small/text", json!({"n": "x".repeat(5000)}).to_string()).await;
+    app.send(&format!("PUT /v1/kv/small/{}", "k".repeat(200)), json!({"n": Vec::from_iter(0..1000)})).await;
     let put = async || app.0.call(0, "", "PUT /v1/kv/small/k", "v").await.status;
     until("the bucket is full", async || put().await == 507).await;
+    let version = [("if-match", text.headers["etag"].to_str().unwrap())];
+    for (elements, status) in [(1000, 507), (10, 204)] {
+        let shorter = json!({"n": Vec::from_iter(0..elements)}).to_string();
+        assert_eq!(app.0.send(0, &version, "PUT /v1/kv/small/text", shorter).await.status, status);
+    }
     app.send("DELETE /v1/buckets/small/indexes/i", "").await;
     until("the bucket has room", async || put().await == 204).await;
 }

@@ -63,14 +63,15 @@ async fn catalogue_is_searched_and_counted() {
     let app = App::with_index(&["/year", "/cast/*/name"]).await;
     let names = ["Ann Lee".to_owned(), "Ann+Bo".to_owned()].into_iter().chain((0..108).map(|n| format!("Extra {n}")));
     let cast: Vec<_> = names.map(|name| json!({ "name": name })).collect();
-    app.fill("film", 100, &json!({"year": 1917, "cast": cast}), "never").await;
-    // The values of 200 rows exceed a small page.
+    app.fill("film", 100, &json!({"year": 1917, "cast": cast, "plot": "p".repeat(5000)}), "never").await;
+    // The values exceed a small page, and would exceed a large one if each row had its own copy.
     for (conditions, rows) in [
-        ("eq=1917&eq=%22Ann+Lee%22", 100),
+        ("eq=1917&eq=%22Ann+Lee%22&limit=100", 100),
         ("eq=1917&eq=%22Ann%2BBo%22", 100),
         ("eq=1917&begins_with=%22Ann%22", 200),
         ("eq=1917&through=%22Ann+Lee%22", 100),
         ("through=1916", 0),
+        ("eq=1917&begins_with=%22Extra+1%22&limit=2000", 1900),
     ] {
         assert_eq!(app.rows(conditions).await, rows, "{conditions}");
     }

@@ -34,7 +34,7 @@ pub(crate) struct Cluster {
 
 pub(crate) struct Response {
     pub(crate) status: u16,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     /// `Null` unless the body is JSON.
     pub(crate) body: Value,
 }
@@ -71,7 +71,13 @@ impl Cluster {
         }
     }
 
-    async fn send(&self, node: usize, headers: &[(&str, &str)], request: &str, body: impl Into<Vec<u8>>) -> Response {
+    pub(crate) async fn send(
+        &self,
+        node: usize,
+        headers: &[(&str, &str)],
+        request: &str,
+        body: impl Into<Vec<u8>>,
+    ) -> Response {
         let (method, path) = request.split_once(' ').unwrap();
         let url = format!("http://127.0.0.1:{}{path}", self.servers[node].ports.client);
         let request = self.http.request(Method::from_bytes(method.as_bytes()).unwrap(), url).body(body.into());

@@ -181,7 +181,9 @@ impl ListCall {
         let ListedKey { key, digest, siblings, expired, record } = reply;
         let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
         let object = record.map(decode_object).transpose().ok()?;
-        let is_well_formed = object.is_some() || !wants_object || self.scan.savings.omits_expired && siblings == 0;
+        // In a query, only a key's first row has its record.
+        let may_lack_record = self.scan.index.is_some() || self.scan.savings.omits_expired && siblings == 0;
+        let is_well_formed = object.is_some() || !wants_object || may_lack_record;
         let digest = Digest::from_slice(&digest)?;
         is_well_formed.then_some((key, FoundKey { digest, siblings, expired, object, bytes }))
     }

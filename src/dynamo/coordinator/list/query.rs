@@ -19,7 +19,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::route::Routes;
 use crate::dynamo::coordinator::state::{Coordinator, InFlightSlot, time_left};
 use crate::kv::index::PageQuery;
-use crate::kv::{Error, ErrorCode, Outcome, ReplicaReport, SMALL_PAGE_BYTES};
+use crate::kv::{Error, ErrorCode, FEW_KEYS, Outcome, ReplicaReport, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::lists::List;
 use crate::protocol::quorum::list::{KeyRangeReply, Keys as _, compare, reply_limits};
@@ -96,10 +96,14 @@ impl<'a> IndexRead<'a> {
     }
 
     /// Returns all candidates from the start of the page to some later position, within about `rows` and `bytes`.
-    pub(crate) async fn round(&mut self, rows: usize, bytes: usize) -> Result<Candidates, Error> {
+    pub(crate) async fn round(&mut self, rows: usize, mut bytes: usize) -> Result<Candidates, Error> {
         let Self { coordinator, plan, query, .. } = *self;
         if bytes > SMALL_PAGE_BYTES && self.large_page.is_none() {
-            self.large_page = Some(coordinator.begin_page()?);
+            match coordinator.begin_page() {
+                Ok(slot) => self.large_page = Some(slot),
+                Err(_) if plan.keys <= FEW_KEYS => bytes = SMALL_PAGE_BYTES,
+                Err(error) => return Err(error),
+            }
         }
         let env = &coordinator.inner.env;
         loop {

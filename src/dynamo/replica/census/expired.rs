@@ -4,6 +4,7 @@
 //! bucket generation and sums them. A write behind the cursor corrects that sum.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::Included;
 
 use bytes::Bytes;
 
@@ -14,7 +15,7 @@ use super::super::scan::{Chunk, Span};
 use super::super::{Replica, ReplicaError};
 use super::rows::{Table, generation_prefix};
 use super::sizes::{MAX_BUCKETS, Size};
-use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::Object;
 use crate::protocol::types::{Bucket, PartitionId, Wall};
 
@@ -63,17 +64,34 @@ impl ExpiryPosition {
         storage: &'a dyn Storage,
         generation: &Span,
     ) -> impl Iterator<Item = Result<Self, StorageError>> + use<'a> {
-        let mut rows = Table::Expiring.span(generation);
-        if !self.stored.is_empty() {
-            rows = rows.after(&Expiring { at: self.at, size: Size::default() }.row(&self.stored));
+        let rows = Table::Expiring.span(generation).after(&self.row());
+        rows.scan(storage, Keyspace::Merkle).map(Self::of_row)
+    }
+
+    /// Like [`Self::successors`], but goes back from this position, which it includes.
+    pub(in crate::dynamo::replica) fn predecessors<'a>(
+        &self,
+        storage: &'a dyn Storage,
+        generation: &Span,
+    ) -> impl Iterator<Item = Result<Self, StorageError>> + use<'a> {
+        let first = Table::Expiring.row(&generation.after);
+        storage.scan_reverse(Keyspace::Merkle, Included(&first), Included(&self.row())).map(Self::of_row)
+    }
+
+    fn row(&self) -> Bytes {
+        if self.stored.is_empty() {
+            Bytes::new()
+        } else {
+            Expiring { at: self.at, size: Size::default() }.row(&self.stored)
         }
-        let prefix = generation.after.clone();
-        rows.scan(storage, Keyspace::Merkle).map(move |entry| {
-            let (row, _) = entry?;
-            let at = time_of(&row).ok_or_else(malformed)?;
-            let key = &row[Table::PREFIX_LEN + prefix.len() + size_of::<u64>()..];
-            Ok(Self { at, stored: [&prefix, key].concat().into() })
-        })
+    }
+
+    fn of_row(entry: Entry) -> Result<Self, StorageError> {
+        let (row, _) = entry?;
+        let at = time_of(&row).ok_or_else(malformed)?;
+        let rest = &row[Table::PREFIX_LEN..];
+        let (prefix, time_and_key) = rest.split_at(generation_prefix(rest).len());
+        Ok(Self { at, stored: [prefix, &time_and_key[size_of::<u64>()..]].concat().into() })
     }
 }
 

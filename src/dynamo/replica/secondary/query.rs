@@ -3,7 +3,7 @@
 //! **All entries of a reply come from one scan**, which reads one state of the store. A key whose term changes could otherwise
 //! move from the range of a later scan into that of an earlier one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::{IndexPhase, LocalIndex, LocalIndexes};
 use crate::platform::env::{Bug, Clock};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
-use crate::protocol::index::IndexId;
+use crate::protocol::index::{IndexId, IndexVersion};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Mono, PartitionId, Wall};
 
@@ -38,6 +38,8 @@ struct EntryScan {
     next_scan: Option<usize>,
     /// The scanned entries whose records are not loaded yet.
     unloaded: VecDeque<(Bytes, Place)>,
+    /// The result for each storage key that has been loaded, without its record.
+    loaded: BTreeMap<Bytes, Option<LocalListEntry>>,
     /// The last position that the scan has passed, or `None` if it has reached the end of the range.
     scanned_through: Option<Bytes>,
     /// Its `whole` is the last position handled, whether or not that is listed.
@@ -76,7 +78,8 @@ impl EntryScan {
             self.scan(storage, entries, &|| clock.now() >= began + deadline.since(began) / 2)?;
         }
         while let Some((entry, place)) = self.unloaded.pop_front() {
-            let listed = self.load(storage, &entry, place);
+            let listed = self.load_once(storage, place);
+            self.bytes += listed.as_ref().map_or(0, |_| entry.len());
             let position = self.wanted.range.position_of(entry);
             self.listing.keys.extend(listed.map(|listed| (position.clone(), listed)));
             self.listing.whole = Some(position);
@@ -94,6 +97,7 @@ impl EntryScan {
     fn scan(&mut self, storage: &dyn Storage, entries: usize, is_late: &dyn Fn() -> bool) -> Result<(), StorageError> {
         self.listing = Listing::default();
         self.bytes = 0;
+        self.loaded.clear();
         let (from, to) = self.rows_after(self.wanted.after.clone());
         let mut rows = if self.wanted.range.reverse {
             storage.scan_reverse(Keyspace::Meta, Included(&from), Excluded(&to))
@@ -130,8 +134,21 @@ impl EntryScan {
         self.partitions.binary_search(&place.partition).is_ok().then_some(place)
     }
 
-    /// Returns `None` unless the entry's key has a live value.
-    fn load(&mut self, storage: &dyn Storage, entry: &Bytes, place: Place) -> Option<LocalListEntry> {
+    /// Loads a key for its first entry. Its other entries get no record, unless the coordinator may run release 0.6.0.
+    fn load_once(&mut self, storage: &dyn Storage, place: Place) -> Option<LocalListEntry> {
+        if let Some(loaded) = self.loaded.get(&place.stored) {
+            return loaded.clone();
+        }
+        let stored = place.stored.clone();
+        let listed = self.load(storage, place);
+        if self.index.codec.version != IndexVersion::V1 {
+            self.loaded.insert(stored, listed.as_ref().map(|listed| LocalListEntry { record: None, ..*listed }));
+        }
+        listed
+    }
+
+    /// Returns `None` unless the key has a live value.
+    fn load(&mut self, storage: &dyn Storage, place: Place) -> Option<LocalListEntry> {
         let record = storage.get(Keyspace::Objects, &place.stored).transpose()?.ok();
         let Some((object, record)) = record.and_then(|record| Some((decode_object(record.clone()).ok()?, record)))
         else {
@@ -140,7 +157,7 @@ impl EntryScan {
         };
         let (siblings, expired) = sibling_counts(&object, self.wanted.now);
         (siblings > 0).then(|| {
-            self.bytes += entry.len() + record.len();
+            self.bytes += record.len();
             let digest = digest_of_record(&record);
             LocalListEntry { digest, siblings, expired, record: self.wanted.records.then_some(record) }
         })
@@ -171,6 +188,7 @@ impl LocalIndexes<'_> {
             wanted: wanted.clone(),
             next_scan: Some(wanted.keys),
             unloaded: VecDeque::new(),
+            loaded: BTreeMap::new(),
             scanned_through: None,
             listing: Listing::default(),
             bytes: 0,

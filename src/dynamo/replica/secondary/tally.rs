@@ -91,7 +91,7 @@ pub(super) struct Tallies {
     id: IndexId,
     pub(super) build: u64,
     by_partition: BTreeMap<PartitionId, Tally>,
-    /// The latest time that any partition's `expired_through` has reached.
+    /// An upper bound of the times in `expired_through`, which also holds for the entries on disk.
     pub(super) expired_until: Wall,
 }
 
@@ -149,10 +149,15 @@ impl Tallies {
         grid.partitions().find_map(cursor)
     }
 
-    /// Returns the counted partitions in which values may have expired by `time`, the most overdue first.
-    pub(super) fn due(&self, time: Wall) -> Vec<PartitionId> {
+    /// Lowers `expired_until` to the cursors. Their batches must have been committed.
+    pub(super) fn follow_rewind(&mut self) {
+        self.expired_until = self.by_partition.values().map(|tally| tally.expired_through.at).max().unwrap_or_default();
+    }
+
+    /// Returns the counted partitions that `is_due` selects, in the order of their next expiry.
+    pub(super) fn due(&self, is_due: impl Fn(&Tally) -> bool) -> Vec<PartitionId> {
         let mut due = Vec::from_iter(&self.by_partition);
-        due.retain(|(_, tally)| tally.counted_through.is_none() && tally.next_expiry <= time);
+        due.retain(|(_, tally)| tally.counted_through.is_none() && is_due(tally));
         due.sort_by_key(|(_, tally)| tally.next_expiry);
         due.into_iter().map(|(partition, _)| *partition).collect()
     }
