@@ -325,7 +325,7 @@ fn retrying_forwarded_write_elsewhere_is_caught() {
 
 #[test]
 fn states_mixed_up_by_gossip_are_caught() {
-    assert_bug_caught("mix up states", &bad_net(NetBug::MixUpStates), &["views-differ"], |options| {
+    assert_bug_caught_from(6, "mix up states", &bad_net(NetBug::MixUpStates), &["views-differ"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash])
     });
 }

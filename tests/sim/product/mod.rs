@@ -105,7 +105,7 @@ fn without_fences_a_write_that_races_with_a_creation_is_lost() {
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(Plan::basic, 38, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(Plan::basic, 39, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]

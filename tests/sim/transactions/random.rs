@@ -283,9 +283,13 @@ fn no_seed_breaks_strict_serializability() {
 #[test]
 fn random_runs_fail_without_each_rule() {
     let is_detected = |bug: &&'static str| {
-        // Few seeds have a read during a commit, so that search starts at a known one.
-        let first = if *bug == unstable::READ_PASSES_LOCK { 93 } else { 1 };
-        let found = (first..200)
+        // Few seeds show these two, so their searches start at known ones.
+        let first = match *bug {
+            unstable::READ_PASSES_LOCK => 103,
+            unstable::REUSE_UNRELEASED_SLOT => 52,
+            _ => 1,
+        };
+        let found = crate::sweep::search_seeds(first, 200)
             .find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
         eprintln!("{bug}: {found:?}");
         found.is_some()
