@@ -39,7 +39,6 @@ pub struct ListRange {
 
 /// The memory that a caller has set aside for a page of a query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP server reserves memory"))]
 pub(crate) enum PageSize {
     /// The node tries a small first page, and then a large one.
     #[default]
