@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::{OptionFuture, join};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
+use super::body::refuse_options;
 use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
@@ -67,6 +68,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
+    refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
     let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     let guard = parse_precondition(&call.parts.headers)?;
     let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
@@ -75,6 +77,7 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
+    refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
     let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     let before = admin.bucket(&bucket)?.generation;
     let guard = parse_precondition(&call.parts.headers)?;
@@ -93,6 +96,7 @@ pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn discard_stranded(call: Call<'_>) -> Result<Reply, Problem> {
+    refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
     let discarded = admin(&call)?.discard_stranded_keys(call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     discarded.await?;
     get(call).await

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::body::refuse_options;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::range_delete::RangeDelete;
@@ -23,6 +24,7 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let bucket = call.bucket()?;
     // The count and the cursor reveal keys.
     call.caller.require(Right::Read, &bucket)?;
+    refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
     if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| call.parts.headers.contains_key(name)) {
         return Err(Error::refused(
             ErrorCode::BadParameter,

@@ -74,10 +74,6 @@ impl Endpoint {
             self.requires
         }
     }
-
-    fn deletes(&self) -> bool {
-        self.method == Verb::Delete || self.path.ends_with("/purge")
-    }
 }
 
 /// An HTTP method. `Get` also matches HEAD.
@@ -300,9 +296,6 @@ impl RouteTable {
         let begun = *start;
         let call = Call { api: &self.api, parts, caller: &caller, query, body, begun, openapi: self.openapi, path };
         caller.authorize(endpoint.requirement(), || call.bucket())?;
-        if endpoint.deletes() && endpoint.body.is_none() {
-            body::refuse_options(&self.api, &parts.headers, take(call.body)).await?;
-        }
         let mut action = caller.audit(endpoint.requirement());
         let answer = serve(call).await;
         if let Some(action) = &mut action {

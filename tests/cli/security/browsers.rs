@@ -61,7 +61,7 @@ fn chromium_cannot_change_data_from_a_foreign_or_stored_page() {
         function send(method, path) {{
           const request = new XMLHttpRequest();
           request.open(method, '{node}' + path, false);
-          try {{ request.send('changed'); return request.status; }} catch {{ return 'blocked'; }}
+          try {{ request.send(method === 'PUT' ? 'changed' : null); return request.status; }} catch {{ return 'blocked'; }}
         }}
         document.title = [send('POST', '/v1/buckets/carts/purge'), send('PUT', '/v1/kv/carts/k')];
         </script>"
