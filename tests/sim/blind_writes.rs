@@ -2,19 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::BoxFuture;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::transport::messages::RequestBody;
 use quorate::{Error, Level, Outcome, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
 use serde_json::json;
 use tokio::sync::Mutex;
 
+use crate::intercept::intercepting;
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id, is_message};
 
@@ -233,44 +230,18 @@ fn second_round_spares_a_write_that_has_replaced_the_first() {
 }
 
 /// Holds back the replication of client writes that begins while `gate` is locked.
-struct GatedTransport {
-    inner: Arc<dyn Transport>,
-    gate: Arc<Mutex<()>>,
-}
-
 fn gated(gate: &Arc<Mutex<()>>) -> NodeWrappers {
     let gate = Arc::clone(gate);
-    let wrap = move |inner| Arc::new(GatedTransport { inner, gate: Arc::clone(&gate) }) as Arc<dyn Transport>;
-    NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() }
-}
-
-impl Transport for GatedTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        if !matches!(&request.ask, Some(RequestBody::Write(write)) if !write.repair && write.target.key == "k") {
-            return self.inner.call(address, expect, request, deadline);
+    intercepting(None, move |call| {
+        if !matches!(&call.request.ask, Some(RequestBody::Write(write)) if !write.repair && write.target.key == "k") {
+            return call.send();
         }
-        let inner = Arc::clone(&self.inner);
-        let gate = Arc::clone(&self.gate);
-        let address = address.to_owned();
+        let gate = Arc::clone(&gate);
         Box::pin(async move {
             drop(gate.lock().await);
-            inner.call(&address, expect, request, deadline).await
+            call.send().await
         })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    })
 }
 
 #[test]

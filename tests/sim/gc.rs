@@ -8,20 +8,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::causality::{decode_object, digest_of_record};
-use quorate::env::{BoxFuture, bugs};
+use quorate::env::bugs;
 use quorate::gc::{Epoch, GcCandidate, GcDriver, GcPlan, GcRound, GcStep, plan};
 use quorate::kv::admin::TombstoneAdmin as _;
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
 use quorate::quorum::Level;
 use quorate::replica::name_of;
-use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
+use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
 use quorate::storage::Durability;
 use quorate::transport::messages::{Request, RequestBody, Write};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::transport::{CallError, Transport};
 use quorate::types::{Bucket, Key, ObjectId, PartitionId, StoreId};
 
+use crate::intercept::{Call, Response, intercepting};
 use crate::sweep::{is_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -91,39 +92,21 @@ pub(crate) fn writes_of(request: &Request) -> &[Write] {
     }
 }
 
-struct RecordingTransport(Arc<dyn Transport>, WriteLog, SimTime);
-
-impl Transport for RecordingTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.0.serve(hello, handler);
+/// Logs a call that contains writes, and sends it unless it is a blocked repair.
+fn log_and_send(call: Call, log: &WriteLog, time: SimTime) -> Response {
+    let writes = writes_of(&call.request);
+    if !writes.is_empty() {
+        let sent = (Arc::clone(&call.transport), call.address.clone(), call.expect, call.request.clone());
+        log.0.lock().unwrap_or_else(PoisonError::into_inner).push(sent);
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let writes = writes_of(&request);
-        if !writes.is_empty() {
-            let sent = (Arc::clone(&self.0), address.to_owned(), expect, request.clone());
-            self.1.0.lock().unwrap_or_else(PoisonError::into_inner).push(sent);
-        }
-        let repairs = writes.iter().any(|write| write.repair);
-        if repairs && self.1.1.is_set() {
-            let time = self.2;
-            return Box::pin(async move {
-                time.sleep(deadline).await;
-                Err(CallError::TimedOut)
-            });
-        }
-        self.0.call(address, expect, request, deadline)
+    let repairs = writes.iter().any(|write| write.repair);
+    if repairs && log.1.is_set() {
+        return Box::pin(async move {
+            time.sleep(call.deadline).await;
+            Err(CallError::TimedOut)
+        });
     }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
-    }
+    call.send()
 }
 
 async fn bootstrap(time: SimTime, seed: u64, broken: Option<&'static str>) -> (Cluster, WriteLog) {
@@ -137,11 +120,7 @@ pub(crate) async fn start_recorded_cluster(
 ) -> (Cluster, WriteLog) {
     let frames = WriteLog::default();
     let remembered = frames.clone();
-    let wraps = NodeWrappers {
-        transport: Some(Arc::new(move |inner| Arc::new(RecordingTransport(inner, remembered.clone(), time)))),
-        broken,
-        ..NodeWrappers::default()
-    };
+    let wraps = intercepting(broken, move |call| log_and_send(call, &remembered, time));
     (Cluster::bootstrapped(time, Setup { wraps, ..setup }).await, frames)
 }
 

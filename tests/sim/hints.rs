@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate::cluster::{LayoutSnapshot, ProposalOutcome};
-use quorate::env::{BoxFuture, bugs};
+use quorate::env::bugs;
 use quorate::kv::admin::{HintAdmin as _, NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ContextToken, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::metrics::HintDropReason;
@@ -19,11 +19,11 @@ use quorate::ring::change;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::transport::messages::Request;
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::transport::CallError;
 use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
 use crate::gc::writes_of;
+use crate::intercept::{Call, Response, intercepting};
 use crate::sloppy;
 use crate::sweep::scenario_seeds;
 
@@ -140,43 +140,18 @@ fn hints_that_are_not_replayed_are_caught() {
     assert!(!catches_up_after_restart(1, Some(bugs::SKIP_HINT_REPLAY)));
 }
 
-/// A transport that drops client writes to node 2 and delays its acks of repair writes.
-struct SlowRepairTransport {
-    inner: Arc<dyn Transport>,
-    time: SimTime,
-    off: Arc<AtomicBool>,
-}
-
-impl Transport for SlowRepairTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
+/// Drops a client write, and delays the ack of a repair write.
+fn allow_only_slow_repair(call: Call, time: SimTime) -> Response {
+    let Some(write) = writes_of(&call.request).first() else { return call.send() };
+    if !write.repair {
+        return Box::pin(async { Err(CallError::Lost("dropped by the test".to_owned())) });
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let late = address.starts_with("n2:") && !self.off.load(Ordering::Relaxed);
-        let repairs = writes_of(&request).first().filter(|_| late).map(|write| write.repair);
-        if repairs == Some(false) {
-            return Box::pin(async { Err(CallError::Lost("dropped by the test".to_owned())) });
-        }
-        let (call, time) = (self.inner.call(address, expect, request, deadline), self.time);
-        Box::pin(async move {
-            let answer = call.await;
-            if repairs.is_some() {
-                time.sleep(Duration::from_millis(30)).await;
-            }
-            answer
-        })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    let response = call.send();
+    Box::pin(async move {
+        let result = response.await;
+        time.sleep(Duration::from_millis(30)).await;
+        result
+    })
 }
 
 /// Overwrites keys continuously during hint replay. Returns whether the replicas converge.
@@ -184,9 +159,10 @@ fn converges_under_overwrites(seed: u64, broken: Option<&'static str>) -> bool {
     sim(seed, |time| async move {
         let off = Arc::new(AtomicBool::new(true));
         let switch = Arc::clone(&off);
-        let late =
-            move |inner| Arc::new(SlowRepairTransport { inner, time, off: Arc::clone(&switch) }) as Arc<dyn Transport>;
-        let wraps = NodeWrappers { transport: Some(Arc::new(late)), broken, ..NodeWrappers::default() };
+        let wraps = intercepting(broken, move |call| {
+            let is_faulty = call.address.starts_with("n2:") && !switch.load(Ordering::Relaxed);
+            if is_faulty { allow_only_slow_repair(call, time) } else { call.send() }
+        });
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 3) }, |_| {}).await;
         off.store(false, Ordering::Relaxed);
         let over = Cell::new(0);

@@ -20,11 +20,11 @@ use quorate::sim::drive::{Options, run};
 use quorate::sim::faults::SimFaultKind;
 use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 use quorate::transport::messages::gossip::{Gossip, GossipRequestBody, NodeDelta, Push};
-use quorate::transport::messages::{
-    CopyStatus, ReadReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, WriteAck,
-};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::{Bucket, ObjectId, StoreId};
+use quorate::transport::messages::{CopyStatus, ReadReply, RefusalCode, Reply, ReplyBody, RequestBody, WriteAck};
+use quorate::transport::{CallError, CallResponse};
+use quorate::types::{Bucket, ObjectId};
+
+use crate::intercept::intercepting;
 
 /// Maximum number of seeds searched per injected bug.
 const SEEDS: u64 = 60;
@@ -154,41 +154,25 @@ fn mix_up(push: &mut Push) {
     }
 }
 
-struct BadNet(Arc<dyn Transport>, NetBug);
-
-impl Transport for BadNet {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.0.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        mut request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let bug = self.1;
-        if let (NetBug::DropSiblings, Some(RequestBody::Write(write))) = (bug, &mut request.ask) {
+fn bad_net(bug: NetBug) -> NodeWrappers {
+    intercepting(None, move |mut call| {
+        if let (NetBug::DropSiblings, Some(RequestBody::Write(write))) = (bug, &mut call.request.ask) {
             let mut object = decode_object(write.record.clone()).unwrap();
             object.merge(&Object::new(), &MergeRules { last_write_wins: true, ..MergeRules::default() });
             write.record = encode_object(&object);
         }
         if let (NetBug::MixUpStates, Some(RequestBody::Gossip(Gossip { ask: Some(GossipRequestBody::Push(push)) }))) =
-            (bug, &mut request.ask)
+            (bug, &mut call.request.ask)
         {
             mix_up(push);
         }
-        let (writes, reads, forwards) = match &request.ask {
-            Some(RequestBody::Write(_)) => (true, false, false),
-            Some(RequestBody::Read(_)) => (false, true, false),
-            Some(RequestBody::HandedWrite(_)) => (false, false, true),
-            _ => (false, false, false),
-        };
-        let layouts = std::iter::once(request.counted).chain(request.also.iter().copied()).collect();
-        let call = self.0.call(address, expect, request, deadline);
+        let writes = matches!(call.request.ask, Some(RequestBody::Write(_)));
+        let reads = matches!(call.request.ask, Some(RequestBody::Read(_)));
+        let forwards = matches!(call.request.ask, Some(RequestBody::HandedWrite(_)));
+        let layouts = std::iter::once(call.request.counted).chain(call.request.also.iter().copied()).collect();
+        let pending = call.send();
         Box::pin(async move {
-            let answer = call.await;
+            let answer = pending.await;
             match (bug, answer) {
                 (NetBug::OneAckTooFew, Ok(mut answer)) if writes => {
                     answer.reply.tell = Some(ReplyBody::Written(WriteAck { flushed: true, layouts }));
@@ -207,15 +191,7 @@ impl Transport for BadNet {
                 (_, answer) => answer,
             }
         })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
-    }
-}
-
-fn bad_net(bug: NetBug) -> NodeWrappers {
-    NodeWrappers { transport: Some(Arc::new(move |inner| Arc::new(BadNet(inner, bug)))), ..NodeWrappers::default() }
+    })
 }
 
 #[derive(Clone, Copy, PartialEq)]

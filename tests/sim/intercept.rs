@@ -1,6 +1,6 @@
 //! A transport whose calls a test can change, hold back or repeat.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate::env::BoxFuture;
@@ -11,16 +11,18 @@ use quorate::types::StoreId;
 
 use crate::world::is_message;
 
-type Response = BoxFuture<'static, Result<CallResponse, CallError>>;
+pub(crate) type Response = BoxFuture<'static, Result<CallResponse, CallError>>;
 
 /// A call that has not been sent.
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) transport: Arc<dyn Transport>,
+    /// The calling node, or `None` if it has not begun to serve.
+    pub(crate) sender: Option<Arc<Hello>>,
     pub(crate) address: String,
     pub(crate) request: Request,
-    expect: Option<StoreId>,
-    deadline: Duration,
+    pub(crate) expect: Option<StoreId>,
+    pub(crate) deadline: Duration,
 }
 
 impl Call {
@@ -33,20 +35,40 @@ impl Call {
     }
 }
 
-struct Intercepted<F>(Arc<dyn Transport>, Arc<F>);
+struct Intercepted<F> {
+    inner: Arc<dyn Transport>,
+    sender: OnceLock<Arc<Hello>>,
+    handle: F,
+}
 
 impl<F: Fn(Call) -> Response + Send + Sync + 'static> Transport for Intercepted<F> {
     fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.0.serve(hello, handler);
+        self.sender.get_or_init(|| Arc::new(hello.clone()));
+        self.inner.serve(hello, handler);
     }
 
     fn call(&self, address: &str, expect: Option<StoreId>, request: Request, deadline: Duration) -> Response {
-        (self.1)(Call { transport: Arc::clone(&self.0), address: address.to_owned(), request, expect, deadline })
+        (self.handle)(Call {
+            transport: Arc::clone(&self.inner),
+            sender: self.sender.get().cloned(),
+            address: address.to_owned(),
+            request,
+            expect,
+            deadline,
+        })
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
+        self.inner.shutdown()
     }
+}
+
+/// Wraps one node's transport, and passes each of its calls to `handle`.
+pub(crate) fn intercept(
+    inner: Arc<dyn Transport>,
+    handle: impl Fn(Call) -> Response + Send + Sync + 'static,
+) -> Arc<dyn Transport> {
+    Arc::new(Intercepted { inner, sender: OnceLock::new(), handle })
 }
 
 /// Returns wrappers that inject the bug `broken`, and pass every call of every node to `handle`.
@@ -55,6 +77,9 @@ pub(crate) fn intercepting(
     handle: impl Fn(Call) -> Response + Send + Sync + 'static,
 ) -> NodeWrappers {
     let handle = Arc::new(handle);
-    let wrap = move |inner| Arc::new(Intercepted(inner, Arc::clone(&handle))) as Arc<dyn Transport>;
+    let wrap = move |inner| {
+        let handle = Arc::clone(&handle);
+        intercept(inner, move |call| handle(call))
+    };
     NodeWrappers { transport: Some(Arc::new(wrap)), broken, ..NodeWrappers::default() }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use quorate::cluster::{JoinState, ProposalOutcome};
-use quorate::env::{BoxFuture, Entropy, bugs};
+use quorate::env::{Entropy, bugs};
 use quorate::quorum::Level;
 use quorate::ring::buckets::{self, BucketLayoutSpec};
 use quorate::ring::{BucketSettings, Chain, Layout, Mode, Role, change, planner};
@@ -27,11 +27,12 @@ use quorate::sim::layouts::settled;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Action, Plan, Runner, Step};
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::transport::CallError;
+use quorate::transport::messages::RequestBody;
 use quorate::types::{Key, ObjectId, StoreId};
 use quorate::{ReadOptions, WriteOptions};
 
+use crate::intercept::intercepting;
 use crate::sweep::{scenario_seeds, search_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -268,50 +269,21 @@ fn each_layout_quorum_must_use_its_own_n() {
     );
 }
 
-/// A transport that drops some nodes' layout requests while `on` is set.
-struct LayoutBlockingTransport {
-    inner: Arc<dyn Transport>,
-    on: Arc<AtomicBool>,
-    name: std::sync::OnceLock<String>,
-}
-
 /// Nodes that still receive layouts: the proposer and the transfer target.
 const EXEMPT_NODES: [&str; 2] = ["n0", "n3"];
-
-impl Transport for LayoutBlockingTransport {
-    fn serve(&self, me: Hello, handler: Arc<dyn Handler>) {
-        let _ = self.name.set(me.name.clone());
-        self.inner.serve(me, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let learns = self.name.get().is_none_or(|name| EXEMPT_NODES.contains(&name.as_str()));
-        if matches!(request.ask, Some(RequestBody::Layouts(_))) && !learns && self.on.load(Ordering::Relaxed) {
-            return Box::pin(async { Err(CallError::NotSent("dropped by the test".to_owned())) });
-        }
-        self.inner.call(address, expect, request, deadline)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
-}
 
 /// Gives a member more partitions while two of its transfer sources keep using the old layout.
 fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
     let enabled = Arc::new(AtomicBool::new(false));
     let armed = Arc::clone(&enabled);
-    let wrap = move |inner| {
-        Arc::new(LayoutBlockingTransport { inner, on: Arc::clone(&armed), name: Default::default() })
-            as Arc<dyn Transport>
-    };
-    let wraps = NodeWrappers { transport: Some(Arc::new(wrap)), ..wraps };
+    let blocking = intercepting(None, move |call| {
+        let learns = call.sender.as_ref().is_none_or(|sender| EXEMPT_NODES.contains(&sender.name.as_str()));
+        if matches!(call.request.ask, Some(RequestBody::Layouts(_))) && !learns && armed.load(Ordering::Relaxed) {
+            return Box::pin(async { Err(CallError::NotSent("dropped by the test".to_owned())) });
+        }
+        call.send()
+    });
+    let wraps = NodeWrappers { transport: blocking.transport, ..wraps };
     sim(seed, |time| async move {
         let world = World::bootstrap(time, Setup { wraps, ..Setup::new(seed, 4) }).await;
         world.change(|chain| with_weight(&world, chain, 3, 1)).await;

@@ -1,20 +1,35 @@
 //! A transport over which the messages of caches and watches have only the fields of release 0.4.0.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use bytes::Bytes;
-use quorate::env::BoxFuture;
 use quorate::sim::cluster::NodeWrappers;
-use quorate::transport::messages::{ReplyBody, Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::transport::messages::{ReplyBody, RequestBody};
+
+use crate::intercept::intercepting;
 
 pub(crate) fn with_older_fields() -> NodeWrappers {
-    NodeWrappers { transport: Some(Arc::new(|inner| Arc::new(OlderFields(inner)))), ..NodeWrappers::default() }
+    intercepting(None, |mut call| {
+        let mut last_reply_tag = None;
+        if let Some(RequestBody::ReadKept(read)) = &mut call.request.ask {
+            match read.target.bucket.as_str() {
+                "/cache.status" => last_reply_tag = Some(4),
+                "/watch.poll" => last_reply_tag = Some(3),
+                "/watch.end_poll" => read.target.bucket = "/unknown".into(),
+                _ => {}
+            }
+            if last_reply_tag.is_some() {
+                truncate(&mut read.target.key, 4);
+            }
+        }
+        let pending = call.send();
+        Box::pin(async move {
+            let mut response = pending.await?;
+            if let (Some(ReplyBody::Copy(copy)), Some(tag)) = (&mut response.reply.tell, last_reply_tag) {
+                copy.record.iter_mut().for_each(|record| truncate(record, tag));
+            }
+            Ok(response)
+        })
+    })
 }
-
-struct OlderFields(Arc<dyn Transport>);
 
 fn take_varint(bytes: &mut &[u8]) -> u64 {
     let (varint, rest) = bytes.split_at(bytes.iter().position(|byte| *byte < 0x80).unwrap() + 1);
@@ -34,43 +49,4 @@ fn truncate(message: &mut Bytes, last_tag: u64) {
         rest = &rest[length..];
     }
     message.truncate(message.len() - rest.len());
-}
-
-impl Transport for OlderFields {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.0.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        mut request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let mut last_reply_tag = None;
-        if let Some(RequestBody::ReadKept(read)) = &mut request.ask {
-            match read.target.bucket.as_str() {
-                "/cache.status" => last_reply_tag = Some(4),
-                "/watch.poll" => last_reply_tag = Some(3),
-                "/watch.end_poll" => read.target.bucket = "/unknown".into(),
-                _ => {}
-            }
-            if last_reply_tag.is_some() {
-                truncate(&mut read.target.key, 4);
-            }
-        }
-        let call = self.0.call(address, expect, request, deadline);
-        Box::pin(async move {
-            let mut response = call.await?;
-            if let (Some(ReplyBody::Copy(copy)), Some(tag)) = (&mut response.reply.tell, last_reply_tag) {
-                copy.record.iter_mut().for_each(|record| truncate(record, tag));
-            }
-            Ok(response)
-        })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
-    }
 }

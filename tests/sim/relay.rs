@@ -17,10 +17,10 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::SimTime;
 use quorate::sim::workload::{self, Plan, Runner};
 use quorate::sim::{drive, finish};
-use quorate::transport::messages::{ReplyBody, Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::{Bucket, ObjectId, StoreId};
+use quorate::transport::messages::{ReplyBody, RequestBody};
+use quorate::types::{Bucket, ObjectId};
 
+use crate::intercept::intercepting;
 use crate::reply_rewriting::rewrite_replies;
 use crate::sloppy::{SECOND, id, owners_and_fallbacks, sim, start_cluster};
 use crate::sweep::scenario_seeds;
@@ -72,9 +72,25 @@ struct Wan {
 impl Wan {
     fn wrappers(self: &Arc<Self>) -> NodeWrappers {
         let wan = Arc::clone(self);
-        let wrap =
-            move |inner| Arc::new(Metered { inner, wan: wan.clone(), region: OnceLock::new() }) as Arc<dyn Transport>;
-        NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() }
+        intercepting(None, move |mut call| {
+            if let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
+                && wan.old_node.get() == Some(&call.address)
+            {
+                // Without its prefix, an extension reaches the hint reader as an invalid bucket name, as in 0.1.0.
+                read.target.bucket = read.target.bucket.replace('/', "?");
+            }
+            let sent = call.request.encoded_len();
+            let sender = call.sender.clone();
+            let wan = Arc::clone(&wan);
+            let pending = call.send();
+            Box::pin(async move {
+                let response = pending.await?;
+                if sender.is_some_and(|sender| sender.region != response.from.region) {
+                    wan.bytes.fetch_add(sent + response.reply.encoded_len(), Ordering::Relaxed);
+                }
+                Ok(response)
+            })
+        })
     }
 
     /// Writes to all replicas and returns the bytes that crossed per byte written.
@@ -84,47 +100,6 @@ impl Wan {
             put(cluster, &key.to_string(), Level::All).await.unwrap();
         }
         (self.bytes.load(Ordering::Relaxed) - before) as f64 / (writes * VALUE_BYTES) as f64
-    }
-}
-
-struct Metered {
-    inner: Arc<dyn Transport>,
-    wan: Arc<Wan>,
-    region: OnceLock<String>,
-}
-
-impl Transport for Metered {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.region.get_or_init(|| hello.region.clone());
-        self.inner.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        mut request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        if let Some(RequestBody::ReadKept(read)) = &mut request.ask
-            && self.wan.old_node.get().is_some_and(|old| old == address)
-        {
-            // Without its prefix, an extension reaches the hint reader as an invalid bucket name, as in 0.1.0.
-            read.target.bucket = read.target.bucket.replace('/', "?");
-        }
-        let (sent, wan, region) = (request.encoded_len(), Arc::clone(&self.wan), self.region.get().cloned());
-        let call = self.inner.call(address, expect, request, deadline);
-        Box::pin(async move {
-            let response = call.await?;
-            if region.is_some_and(|region| region != response.from.region) {
-                wan.bytes.fetch_add(sent + response.reply.encoded_len(), Ordering::Relaxed);
-            }
-            Ok(response)
-        })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
     }
 }
 

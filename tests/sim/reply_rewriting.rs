@@ -1,51 +1,23 @@
 //! A transport wrapper that rewrites replies, used to inject bugs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate::env::BoxFuture;
 use quorate::sim::cluster::NodeWrappers;
-use quorate::transport::messages::{Reply, Request};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::transport::messages::Reply;
 
-/// A function that edits a reply, given the sender's address.
-type Change = dyn Fn(&str, &mut Reply) + Send + Sync;
+use crate::intercept::intercepting;
 
-struct RewritingTransport {
-    inner: Arc<dyn Transport>,
-    change: Arc<Change>,
-}
-
-/// Returns wrappers that pass every peer reply through `change`.
+/// Returns wrappers that pass every peer reply through `change`, with its sender's address.
 pub(crate) fn rewrite_replies(change: impl Fn(&str, &mut Reply) + Send + Sync + 'static) -> NodeWrappers {
-    let change: Arc<Change> = Arc::new(change);
-    let wrap = move |inner| Arc::new(RewritingTransport { inner, change: Arc::clone(&change) }) as Arc<dyn Transport>;
-    NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() }
-}
-
-impl Transport for RewritingTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let call = self.inner.call(address, expect, request, deadline);
-        let (change, address) = (Arc::clone(&self.change), address.to_owned());
+    let change = Arc::new(change);
+    intercepting(None, move |call| {
+        let change = Arc::clone(&change);
+        let address = call.address.clone();
+        let pending = call.send();
         Box::pin(async move {
-            let mut answer = call.await?;
-            change(&address, &mut answer.reply);
-            Ok(answer)
+            let mut response = pending.await?;
+            change(&address, &mut response.reply);
+            Ok(response)
         })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    })
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::{BoxFuture, bugs};
+use quorate::env::bugs;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use quorate::node::Config;
@@ -16,10 +16,11 @@ use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
 use quorate::storage::Keyspace;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::{Bucket, Key, ObjectId, StoreId};
+use quorate::transport::CallError;
+use quorate::transport::messages::RequestBody;
+use quorate::types::{Bucket, Key, ObjectId};
 
+use crate::intercept::intercepting;
 use crate::sweep::{quick_or_full, scenario_seeds};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -409,42 +410,17 @@ fn a_hint_that_is_acknowledged_and_not_kept_is_caught() {
     assert!(!writes_survive_hint_overflow(1, Some(bugs::ACK_DROPPED_HINT)));
 }
 
-/// A transport that drops requests to store a hint while its flag is set.
-struct HintDroppingTransport {
-    inner: Arc<dyn Transport>,
-    drop_hints: Arc<AtomicBool>,
-}
-
 /// Returns a flag, and wrappers that drop requests to store a hint while it is set.
 pub(crate) fn hint_dropping(broken: Option<&'static str>) -> (Arc<AtomicBool>, NodeWrappers) {
     let drop_hints = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&drop_hints);
-    let wrap =
-        move |inner| Arc::new(HintDroppingTransport { inner, drop_hints: Arc::clone(&switch) }) as Arc<dyn Transport>;
-    (drop_hints, NodeWrappers { transport: Some(Arc::new(wrap)), broken, ..NodeWrappers::default() })
-}
-
-impl Transport for HintDroppingTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
-    }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        if matches!(request.ask, Some(RequestBody::Keep(_))) && self.drop_hints.load(Ordering::Relaxed) {
+    let wraps = intercepting(broken, move |call| {
+        if matches!(call.request.ask, Some(RequestBody::Keep(_))) && switch.load(Ordering::Relaxed) {
             return Box::pin(async { Err(CallError::Lost("dropped by the test".to_owned())) });
         }
-        self.inner.call(address, expect, request, deadline)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+        call.send()
+    });
+    (drop_hints, wraps)
 }
 
 /// Writes at W = 2 with all owners down and only one usable fallback. Returns whether the write is acknowledged.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::env::{BoxFuture, Tasks, bugs};
+use quorate::env::{Tasks, bugs};
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, OperationView, PlanRequest};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, SnapshotAdmin as _, SnapshotRequest};
 use quorate::kv::{Kv as _, ReadOptions, WriteOptions};
@@ -16,19 +16,20 @@ use quorate::replica::name_of;
 use quorate::ring::restored::{AddressOverrides, RestoredLayouts, restored};
 use quorate::ring::{Layout, change};
 use quorate::sim::check::{collected, lost};
-use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
+use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::drive::runner;
 use quorate::sim::history::{Event, Line, Recorder};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 use quorate::sim::workload::{self, Plan, Runner};
 use quorate::snapshot::Manifest;
+use quorate::transport::CallResponse;
 use quorate::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply};
-use quorate::transport::messages::{Reply, ReplyBody, Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::{Bucket, Key, ObjectId, StoreId};
+use quorate::transport::messages::{Reply, ReplyBody, RequestBody};
+use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::gc::sim;
+use crate::intercept::{Call, Response, intercepting};
 use crate::sweep::scenario_seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -50,50 +51,25 @@ impl StalledMembers {
     }
 }
 
-struct StallingTransport(Arc<dyn Transport>, StalledMembers);
-
-impl Transport for StallingTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.0.serve(hello, handler);
+/// Makes a stalled member appear to be still copying its snapshot.
+fn stall_copy(mut call: Call, stalled: &StalledMembers) -> Response {
+    let Some(RequestBody::Snapshot(request)) = &mut call.request.ask else { return call.send() };
+    if request.step() != SnapshotRequestStep::Copy || !stalled.is(&call.address) {
+        return call.send();
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        mut request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let late = match &mut request.ask {
-            Some(RequestBody::Snapshot(request))
-                if request.step() == SnapshotRequestStep::Copy && self.1.is(address) =>
-            {
-                // Keep the member's snapshot open without starting the copy.
-                request.step = SnapshotRequestStep::Open.into();
-                true
-            }
-            _ => false,
-        };
-        let called = self.0.call(address, expect, request, deadline);
-        Box::pin(async move {
-            let answer = called.await?;
-            let working =
-                Reply::new(ReplyBody::Snapshot(SnapshotStepReply { working: true, ..SnapshotStepReply::default() }));
-            Ok(if late { CallResponse { reply: working, ..answer } } else { answer })
-        })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
-    }
+    // Keep the member's snapshot open without starting the copy.
+    request.step = SnapshotRequestStep::Open.into();
+    let response = call.send();
+    Box::pin(async move {
+        let working = SnapshotStepReply { working: true, ..SnapshotStepReply::default() };
+        Ok(CallResponse { reply: Reply::new(ReplyBody::Snapshot(working)), ..response.await? })
+    })
 }
 
 pub(crate) async fn bootstrap(time: SimTime, setup: Setup, broken: Option<&'static str>) -> (Cluster, StalledMembers) {
     let late = StalledMembers::default();
     let held = late.clone();
-    let transport: Option<quorate::sim::cluster::WrapTransport> =
-        Some(Arc::new(move |inner| Arc::new(StallingTransport(inner, held.clone()))));
-    let wraps = NodeWrappers { transport, broken, ..NodeWrappers::default() };
+    let wraps = intercepting(broken, move |call| stall_copy(call, &held));
     (Cluster::bootstrapped(time, Setup { linger: Some(LINGER), wraps, ..setup }).await, late)
 }
 

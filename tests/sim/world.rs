@@ -1,20 +1,19 @@
 //! A simulated cluster for scripted scenarios, in which a test decides which calls are lost.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate::cluster::LayoutSnapshot;
-use quorate::env::BoxFuture;
 use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::transport::messages::RequestBody;
+use quorate::transport::{CallError, Transport};
 use quorate::{Bucket, Error, Key, ObjectId, ReadOptions};
 
+use crate::intercept::{Call, Response, intercept};
 use crate::link_faults::LinkFault;
 use crate::sloppy::{SECOND, start_cluster};
 
@@ -27,61 +26,38 @@ struct Firewall {
     blocked_calls: u64,
 }
 
-struct LossyTransport {
-    inner: Arc<dyn Transport>,
-    time: SimTime,
-    machine: OnceLock<usize>,
-    loses: Arc<Mutex<Option<Loses>>>,
-    firewall: Arc<Mutex<Firewall>>,
+impl Firewall {
+    /// Returns the time after which a call fails, if the firewall blocks it.
+    fn blocked_for(&mut self, call: &Call) -> Option<Duration> {
+        let from = sender_of(call)?;
+        let fault = self.fault.filter(|fault| fault.blocks(from, machine_of(&call.address)))?;
+        self.blocked_calls += 1;
+        Some(if fault.is_silent { call.deadline } else { Duration::from_millis(1) })
+    }
 }
 
 fn machine_of(name: &str) -> usize {
     name[1..].split(':').next().unwrap().parse().unwrap()
 }
 
-impl LossyTransport {
-    /// Returns the time after which a call fails, if the firewall blocks it.
-    fn blocked_for(&self, address: &str, deadline: Duration) -> Option<Duration> {
-        let from = *self.machine.get()?;
-        let mut firewall = self.firewall.lock().unwrap();
-        let fault = firewall.fault.filter(|fault| fault.blocks(from, machine_of(address)))?;
-        firewall.blocked_calls += 1;
-        Some(if fault.is_silent { deadline } else { Duration::from_millis(1) })
-    }
+fn sender_of(call: &Call) -> Option<usize> {
+    call.sender.as_ref().map(|sender| machine_of(&sender.name))
 }
 
-impl Transport for LossyTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.machine.get_or_init(|| machine_of(&hello.name));
-        self.inner.serve(hello, handler);
+fn send_unless_lost(call: Call, time: SimTime, firewall: &Mutex<Firewall>, loses: &Mutex<Option<Loses>>) -> Response {
+    if let Some(wait) = firewall.lock().unwrap().blocked_for(&call) {
+        return Box::pin(async move {
+            time.sleep(wait).await;
+            Err(CallError::NotSent("blocked by a firewall".to_owned()))
+        });
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        if let Some(wait) = self.blocked_for(address, deadline) {
-            let time = self.time;
-            return Box::pin(async move {
-                time.sleep(wait).await;
-                Err(CallError::NotSent("blocked by a firewall".to_owned()))
-            });
-        }
-        let loses = self.loses.lock().unwrap().clone();
-        if loses.is_some_and(|loses| {
-            loses(*self.machine.get().unwrap(), machine_of(address), request.ask.as_ref().unwrap())
-        }) {
-            return Box::pin(async { Err(CallError::TimedOut) });
-        }
-        self.inner.call(address, expect, request, deadline)
+    let loses = loses.lock().unwrap().clone();
+    if let Some(loses) = loses
+        && loses(sender_of(&call).unwrap(), machine_of(&call.address), call.request.ask.as_ref().unwrap())
+    {
+        return Box::pin(async { Err(CallError::TimedOut) });
     }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    call.send()
 }
 
 pub(crate) fn id(bucket: &str, key: &str) -> ObjectId {
@@ -121,16 +97,11 @@ impl World {
         let shared = Arc::clone(&loses);
         let firewall = Arc::<Mutex<Firewall>>::default();
         let shared_firewall = Arc::clone(&firewall);
+        let handle = move |call| send_unless_lost(call, time, &shared_firewall, &shared);
         let below = wraps.transport.clone();
         let wrap = move |inner: Arc<dyn Transport>| {
             let inner = below.as_ref().map_or_else(|| Arc::clone(&inner), |wrap| wrap(Arc::clone(&inner)));
-            Arc::new(LossyTransport {
-                inner,
-                time,
-                machine: OnceLock::new(),
-                loses: Arc::clone(&shared),
-                firewall: Arc::clone(&shared_firewall),
-            }) as Arc<dyn Transport>
+            intercept(inner, handle.clone())
         };
         Self { cluster: build(NodeWrappers { transport: Some(Arc::new(wrap)), ..wraps }).await, time, loses, firewall }
     }

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate::env::BoxFuture;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::node::NodeConfig;
 use quorate::ring::report::PlacementReport;
@@ -18,10 +17,10 @@ use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::time::{self, SimTime};
 use quorate::transport::frame::HEADER_LEN;
 use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::{PartitionId, StoreId};
+use quorate::types::PartitionId;
 use serde_json::json;
 
+use crate::intercept::{Call, Response, intercept};
 use crate::sloppy::start_cluster;
 use crate::sweep::is_full;
 
@@ -155,7 +154,8 @@ impl Meter {
         let processes = Mutex::new(0..);
         let wrap = move |inner| {
             let process = processes.lock().unwrap().next().unwrap();
-            Arc::new(MeteredTransport { inner, process, meter: meter.clone() }) as Arc<dyn Transport>
+            let meter = meter.clone();
+            intercept(inner, move |call| send_metered(call, process, &meter))
         };
         NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() }
     }
@@ -187,40 +187,18 @@ fn kind(request: &Request) -> String {
     }
 }
 
-struct MeteredTransport {
-    inner: Arc<dyn Transport>,
-    process: usize,
-    meter: Meter,
-}
-
-impl Transport for MeteredTransport {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
+fn send_metered(call: Call, process: usize, meter: &Meter) -> Response {
+    let kind = kind(&call.request);
+    let meter = meter.clone();
+    {
+        let mut traffic = meter.0.lock().unwrap();
+        traffic.add(&kind, call.request.encoded_len());
+        traffic.routes.insert((process, call.address.clone()));
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        let kind = kind(&request);
-        let meter = self.meter.clone();
-        {
-            let mut traffic = meter.0.lock().unwrap();
-            traffic.add(&kind, request.encoded_len());
-            traffic.routes.insert((self.process, address.to_owned()));
-        }
-        let call = self.inner.call(address, expect, request, deadline);
-        Box::pin(async move {
-            let response = call.await?;
-            meter.0.lock().unwrap().add(&kind, response.reply.encoded_len());
-            Ok(response)
-        })
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    let pending = call.send();
+    Box::pin(async move {
+        let response = pending.await?;
+        meter.0.lock().unwrap().add(&kind, response.reply.encoded_len());
+        Ok(response)
+    })
 }

@@ -15,15 +15,14 @@ use quorate::env::{BoxFuture, Entropy, Env, bugs};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::transport::messages::RequestBody;
 use quorate::{
     Bucket, Error, ErrorCode, Invalidations, KeyPage, Kv, Level, ListOptions, NearCache, Node, ObjectId, ReadAnswer,
     ReadOptions, Until, Update, Value, WatchKv, WriteAnswer, WriteOptions, WriteRequest,
 };
 use serde_json::json;
 
+use crate::intercept::{Call, Response, intercepting};
 use crate::sloppy::{SECOND, sim, start_cluster};
 use crate::sweep::{is_full, quick_or_full};
 use crate::world::{World, id, is_message, needs};
@@ -198,41 +197,22 @@ async fn wait_sees_a_purge(time: SimTime, bug: Bug) -> bool {
     value_after(time, (&node(&world, d), key(), Level::Quorum), BOUND, purge).await == Some(String::new())
 }
 
-/// A transport whose receivers do not know the message of watches, like those of release 0.2.0.
-struct ToOlderMembers {
-    inner: Arc<dyn Transport>,
-    polls: Arc<AtomicUsize>,
-}
-
-impl Transport for ToOlderMembers {
-    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
-        self.inner.serve(hello, handler);
+/// Sends a call to a member that does not know the message of watches, like one of release 0.2.0. Counts the polls.
+fn send_to_older_member(mut call: Call, polls: &AtomicUsize) -> Response {
+    if call.is_message("watch.poll")
+        && let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
+    {
+        read.target.bucket = "/unknown".into();
+        polls.fetch_add(1, Relaxed);
     }
-
-    fn call(
-        &self,
-        address: &str,
-        expect: Option<StoreId>,
-        mut request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        if let Some(RequestBody::ReadKept(read)) = request.ask.as_mut().filter(|body| is_message(body, "watch.poll")) {
-            read.target.bucket = "/unknown".into();
-            self.polls.fetch_add(1, Relaxed);
-        }
-        self.inner.call(address, expect, request, deadline)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.inner.shutdown()
-    }
+    call.send()
 }
 
 async fn wait_polls_among_older_members(time: SimTime, bug: Bug) -> bool {
-    let (polls, mut setup) = (Arc::<AtomicUsize>::default(), setup(1, bug));
+    let polls = Arc::<AtomicUsize>::default();
     let counted = Arc::clone(&polls);
-    setup.wraps.transport =
-        Some(Arc::new(move |inner| Arc::new(ToOlderMembers { inner, polls: Arc::clone(&counted) })));
+    let mut setup = setup(1, bug);
+    setup.wraps.transport = intercepting(None, move |call| send_to_older_member(call, &counted)).transport;
     let cluster = start_cluster(time, setup, |_, _| {}).await;
     let nodes: Vec<_> = (0..4).map(|machine| cluster.node(machine).unwrap()).collect();
     let owners = nodes[0].owners(&key()).unwrap().owners;
