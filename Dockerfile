@@ -22,14 +22,15 @@ COPY src src
 COPY console console
 COPY data data
 COPY config/quorate.toml config/quorate.toml
-COPY scripts/build-dist scripts/lib.sh scripts/
+COPY scripts/lib.sh scripts/
+COPY scripts/packaging/dist scripts/packaging/
 # PGO=true adds profile-guided optimisation, which compiles Quorate twice.
 ARG PGO=false
 # sed removes the targets whose files are not copied.
 RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry \
     --mount=type=cache,id=quorate-target,target=/src/target,sharing=locked \
     sed -E -i '/^\[\[(bench|test|example)\]\]/,/^$/d' Cargo.toml \
-    && CARGO_TARGET_DIR=/src/target scripts/build-dist --pgo "$PGO" \
+    && CARGO_TARGET_DIR=/src/target scripts/packaging/dist --pgo "$PGO" \
     && cp target/dist/quorate /quorate
 
 FROM ${RUNTIME_IMAGE}

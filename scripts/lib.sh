@@ -5,6 +5,8 @@
 # Scripts use a target directory outside the checkout, so dependencies are built once for every clone and CI. See
 # docs/decisions/0004-build-profiles.md.
 
+# The running script, by a path that stays valid in another directory.
+case $0 in /*) SCRIPT=$0 ;; *) SCRIPT=$PWD/$0 ;; esac
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$ROOT" || exit 1
 
@@ -25,7 +27,7 @@ die() { say "error: $*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 # Prints the running script's header comment.
-usage() { awk 'NR > 1 { if (!/^#/) exit; sub(/^# ?/, ""); print }' "$0"; }
+usage() { awk 'NR > 1 { if (!/^#/) exit; sub(/^# ?/, ""); print }' "$SCRIPT"; }
 
 # Handles --help before anything is installed or built.
 help_wanted() {
@@ -261,12 +263,12 @@ use_prebuilt_rocksdb() {
   export ROCKSDB_LIB_DIR="$prefix/lib" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/prebuilt"
 }
 
-# Links the RocksDB that scripts/build-rocksdb compiles, also in a target directory of its own. Fails if that build does.
+# Links the RocksDB of scripts/support/build-rocksdb, also in a target directory of its own. Fails if that build does.
 use_unity_rocksdb() {
   if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
   local directory options=()
   if [ "$PROFILE" = dev ]; then options=(--unoptimised); fi
-  directory=$("$ROOT/scripts/build-rocksdb" ${options[@]+"${options[@]}"}) || return
+  directory=$("$ROOT/scripts/support/build-rocksdb" ${options[@]+"${options[@]}"}) || return
   export ROCKSDB_LIB_DIR=$directory ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$CARGO_TARGET_DIR/unity"
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks redis-cli against the three nodes whose ports are the arguments. Run by scripts/test-redis-clients.
+# Checks redis-cli against the three nodes whose ports are the arguments. Run by scripts/test redis-clients.
 set -euo pipefail
 
 # $1: expected output. Then: arguments of redis-cli.

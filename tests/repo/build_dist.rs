@@ -1,4 +1,4 @@
-//! Runs `scripts/build-dist` with stand-ins for the compiler and the binary.
+//! Runs `scripts/packaging/dist` with stand-ins for the compiler and the binary.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ const BINARY: &str = "#!/bin/sh\ncase $1 in server | bucket) ;; *) echo $1 >>ste
 fn steps_of(line: &str) -> String {
     let root = tempfile::tempdir().unwrap();
     for (path, text) in [
-        ("scripts/build-dist", &*read("scripts/build-dist")),
+        ("scripts/packaging/dist", &*read("scripts/packaging/dist")),
         ("scripts/lib.sh", &(read("scripts/lib.sh") + STAND_INS)),
         ("src/lib.rs", ""),
         ("bin/llvm-profdata", "#!/bin/sh\n"),
@@ -39,7 +39,7 @@ fn steps_of(line: &str) -> String {
 
 #[test]
 fn failed_training_falls_back_to_a_plain_build() {
-    assert_eq!(steps_of("bash scripts/build-dist"), "flag:-Cprofile-generate\nbench\nflag:\n");
+    assert_eq!(steps_of("bash scripts/packaging/dist"), "flag:-Cprofile-generate\nbench\nflag:\n");
 }
 
 #[test]

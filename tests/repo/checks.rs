@@ -216,20 +216,6 @@ fn dockerfile_copies_existing_files() {
     }
 }
 
-#[test]
-fn scripts_use_strict_mode_and_have_help() {
-    for name in names_in("scripts").into_iter().filter(|name| !name.ends_with(".sh")) {
-        let path = format!("scripts/{name}");
-        let text = read(&path);
-        assert!(text.starts_with("#!/usr/bin/env bash\n# "), "{path}");
-        assert!(text.contains("\nset -euo pipefail\n"), "{path}");
-        let help = Command::new("bash").arg(root().join(&path)).arg("--help").output().unwrap();
-        assert!(help.status.success(), "{path} --help");
-        assert!(String::from_utf8_lossy(&help.stdout).contains(&format!("usage: {path}")), "{path} --help");
-        assert!(read("docs/internals/hacking.md").contains(&path), "{path} is not in docs/internals/hacking.md");
-    }
-}
-
 /// A released constant can never be removed, and only tests use these.
 #[test]
 fn new_injected_bugs_are_in_the_unstable_module() {

@@ -16,6 +16,7 @@ mod packages;
 mod placement;
 #[cfg(feature = "cli")]
 mod reference;
+mod scripts;
 #[cfg(feature = "cli")]
 #[path = "../support/skip.rs"]
 mod skip;

@@ -553,7 +553,8 @@ fn debian_package_contains_the_files_the_unit_needs() {
     let command = [
         "DPKG_DEB_COMPRESSOR_TYPE=none",
         "bash",
-        "scripts/deb",
+        "scripts/build",
+        "deb",
         "--binary",
         env!("CARGO_BIN_EXE_quorate"),
         "--output",
@@ -594,10 +595,10 @@ const NOTICES: &str = "packaging/third-party-notices.txt";
 
 #[test]
 fn third_party_notices_match_the_dependencies() {
-    let output = tool("env", &["CARGO_NET_OFFLINE=true", "bash", "scripts/notices"], &root()).unwrap();
+    let output = tool("env", &["CARGO_NET_OFFLINE=true", "bash", "scripts/build", "notices"], &root()).unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let notices = read(NOTICES);
-    assert!(output.stdout == notices.as_bytes(), "{NOTICES} is out of date; run: scripts/notices > {NOTICES}");
+    assert!(output.stdout == notices.as_bytes(), "{NOTICES} is out of date; run: scripts/build notices > {NOTICES}");
     for holder in ["Lua.org, PUC-Rio", "The LevelDB Authors", "Yann Collet", "Daan Leijen", "Jason Miller", "GeoNames"]
     {
         assert!(notices.contains(holder), "{NOTICES} omits {holder}");

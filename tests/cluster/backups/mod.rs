@@ -1,4 +1,4 @@
-//! Backups of real processes. The tests use a directory; `scripts/test-backup` repeats two of them on S3.
+//! Backups of real processes. The tests use a directory; `scripts/test backup` repeats two of them on S3.
 
 mod contents;
 mod damage;

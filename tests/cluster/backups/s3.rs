@@ -1,4 +1,4 @@
-//! Backups in S3. The ignored tests need the SeaweedFS server that `scripts/test-backup` starts.
+//! Backups in S3. The ignored tests need the SeaweedFS server that `scripts/test backup` starts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ pub(super) fn store(address: &str, prefix: &str, secret: &str) -> Store {
 }
 
 fn address_of(service: &str) -> String {
-    std::env::var(format!("QUORATE_TEST_{service}")).expect("run scripts/test-backup")
+    std::env::var(format!("QUORATE_TEST_{service}")).expect("run scripts/test backup")
 }
 
 /// Starts a proxy that answers every third request itself, or all of them if there is no `upstream`. Returns its address
@@ -81,14 +81,14 @@ async fn errors_of_the_store_name_the_cause_but_no_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs SeaweedFS; run scripts/test-backup"]
+#[ignore = "needs SeaweedFS; run scripts/test backup"]
 async fn seaweedfs_holds_a_backup_of_five_nodes_with_one_down() {
     let _cpu = cpu::exclusive().await;
     five_nodes_into_three(&store(&address_of("S3"), "round-trip", SECRET)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs SeaweedFS; run scripts/test-backup"]
+#[ignore = "needs SeaweedFS; run scripts/test backup"]
 async fn seaweedfs_with_faults_and_503s() {
     let _cpu = cpu::shared().await;
     let text = fail(store(&address_of("S3"), "faults", "wrong-secret").command("create"), 1, "SignatureDoesNotMatch");

@@ -1,5 +1,5 @@
 //! Records client histories under kills, pauses, stutters, slow and hung flushes and a join, and
-//! under joins beside a dead node, for `scripts/test-linearizable` to check with Porcupine.
+//! under joins beside a dead node, for `scripts/test linearizable` to check with Porcupine.
 //!
 //! The same workload runs on a linearizable bucket and on an ordinary one. The ordinary bucket has no conditions or
 //! increments, so its clients do what an application would: they read at quorum, decide, and write at quorum.
@@ -218,7 +218,7 @@ fn seed() -> u64 {
 }
 
 #[tokio::test]
-#[ignore = "run by scripts/test-linearizable"]
+#[ignore = "run by scripts/test linearizable"]
 async fn record_histories() {
     let _cpu = cpu::exclusive().await;
     let seed = seed();
@@ -253,7 +253,7 @@ async fn record_histories() {
 
 /// One of three nodes dies, two join in turn, and the dead one returns to layouts that it has never seen.
 #[tokio::test]
-#[ignore = "run by scripts/test-linearizable"]
+#[ignore = "run by scripts/test linearizable"]
 async fn record_joins_beside_a_dead_node() {
     let _cpu = cpu::exclusive().await;
     let root = tempfile::tempdir().unwrap();

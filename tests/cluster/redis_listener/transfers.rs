@@ -1,6 +1,6 @@
 //! Six clients move amounts between eight accounts with `MULTI`, while server processes are killed and paused.
 //!
-//! With `QUORATE_HISTORIES`, the test also writes its history for `scripts/test-linearizable`.
+//! With `QUORATE_HISTORIES`, the test also writes its history for `scripts/test linearizable`.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};

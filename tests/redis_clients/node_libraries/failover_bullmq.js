@@ -1,4 +1,4 @@
-// The BullMQ producer and worker of scripts/test-redis-failover.
+// The BullMQ producer and worker of scripts/test redis-failover.
 //
 // usage: failover_bullmq.js PORT DIRECTORY work
 //        failover_bullmq.js PORT DIRECTORY produce PREFIX COUNT

@@ -1,4 +1,4 @@
-"""The Celery producer and worker of scripts/test-redis-failover.
+"""The Celery producer and worker of scripts/test redis-failover.
 
 usage: failover_celery.py PORT DIRECTORY work
        failover_celery.py PORT DIRECTORY produce PREFIX COUNT
