@@ -9,7 +9,7 @@ mod source;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use source::{PathUse, has_prefix, module_of, paths, sources, test_code, test_files, tokens};
+use source::{PathUse, Scan, has_prefix, module_of, sources, test_files};
 
 /// The folders of `src/`, each with its modules, lowest first. Code imports only from earlier folders and modules. `*`
 /// stands for the rest of a folder.
@@ -21,7 +21,7 @@ const FOLDERS: [(&str, &[&str]); 11] = [
     ("platform", &["security", "env", "metrics", "request", "storage", "transport"]),
     ("datatypes", &["btree", "redis", "atomic", "transactions"]),
     ("kv", &["*"]),
-    ("dynamo", &["replica", "peers", "cluster", "repair", "coordinator"]),
+    ("dynamo", &["replica", "peers", "cluster", "repair", "coordinator", "service"]),
     ("features", &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed", "clients", "usage"]),
     ("server", &["listener", "http", "redis"]),
     ("client", &["*"]),
@@ -163,15 +163,10 @@ fn import_problem(module: &[String], imported: &[String]) -> Option<&'static str
 
 /// Returns one message, with location and reason, per layering violation in a file.
 fn violations(file: &str, source: &str, whole_file_is_test: bool) -> Vec<String> {
-    let tokens = tokens(source);
-    let mut under_test = test_code(&tokens).0;
-    if whole_file_is_test {
-        under_test.fill(true);
-    }
     let module = module_of(file);
     let pure = PURE.iter().any(|folder| has_prefix(&module, &[folder]));
     let mut problems = Vec::new();
-    for PathUse { path, line, test } in paths(&tokens, &under_test, &module) {
+    for PathUse { path, line, test } in Scan::of(file, source, whole_file_is_test).paths {
         let mut report = |reason: String| problems.push(format!("src/{file}:{line}: {}: {reason}", path.join("::")));
         if path[0] == ROCKS.0 && path.len() > 1 && !file.starts_with(ROCKS.1) {
             report(format!("only {} may use rocksdb", ROCKS.1));

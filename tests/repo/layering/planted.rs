@@ -23,6 +23,16 @@ fn layering_violations_are_detected() {
         ("protocol/causality/mint.rs", "use crate::protocol::quorum::Level;"),
         ("protocol/types/id.rs", "use crate::protocol::causality::Dot;"),
         ("datatypes/redis/slot.rs", "use crate::datatypes::atomic::Entry;"),
+        // Inside generic arguments, macros and attributes.
+        ("kv/mod.rs", "type T = Vec<crate::node::Node>;"),
+        ("kv/mod.rs", "fn f() { select! { x = g(crate::node::start::<u8>()) => {} } }"),
+        ("kv/mod.rs", "macro_rules! m { ($name:ident) => { $crate::node::$name } }"),
+        ("kv/mod.rs", "m! { use tokio::{net, time::sleep}; }"),
+        ("kv/mod.rs", "#[arg(value_parser = crate::cli::parse)] struct S;"),
+        // After the end of test code.
+        ("kv/mod.rs", "struct S { #[cfg(test)] a: u8, b: crate::node::Node }"),
+        ("kv/mod.rs", "impl S { #[cfg(test)] fn a() {} fn b(_: crate::node::Node) {} }"),
+        ("kv/mod.rs", "fn f(#[cfg(test)] a: u8) { #[cfg(test)] let b = 1; crate::node::start(); }"),
         // Imports between pure modules of the same layer.
         ("protocol/ring/plan.rs", "use crate::protocol::quorum::Level;"),
         ("protocol/merkle/mod.rs", "use crate::protocol::membership::View;"),

@@ -2,294 +2,149 @@
 //! qualified paths, also inside macros.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
+use std::mem;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Kind {
-    Ident(String),
-    /// The `::` separator, the only punctuation token longer than one character.
-    Punct(&'static str),
-    Other(char),
-}
+use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
+use syn::punctuated::Punctuated;
+use syn::visit::{self, Visit};
+use syn::{Meta, Token, UseTree};
 
-#[derive(Clone, Debug)]
-pub(super) struct Token {
-    kind: Kind,
-    line: usize,
-}
-
-impl Token {
-    fn is(&self, c: char) -> bool {
-        self.kind == Kind::Other(c)
-    }
-
-    fn is_colons(&self) -> bool {
-        self.kind == Kind::Punct("::")
-    }
-
-    fn ident(&self) -> Option<&str> {
-        match &self.kind {
-            Kind::Ident(name) => Some(name),
-            _ => None,
-        }
-    }
-}
-
-/// Splits source text into tokens, leaving out comments, strings, characters and lifetimes.
-pub(super) fn tokens(source: &str) -> Vec<Token> {
-    let text: Vec<char> = source.chars().collect();
-    let (mut at, mut line, mut out) = (0, 1, Vec::new());
-    while at < text.len() {
-        let (c, next) = (text[at], text.get(at + 1).copied().unwrap_or('\0'));
-        let start = at;
-        match c {
-            '/' if next == '/' => at = find(&text, at, |t, i| t[i] == '\n'),
-            '/' if next == '*' => at = block_comment(&text, at),
-            '"' => at = string(&text, at),
-            // 'a' and '\n' are characters, 'a alone is a lifetime.
-            '\'' if next == '\\' => at = find(&text, at + 3, |t, i| t[i] == '\'') + 1,
-            '\'' if text.get(at + 2) == Some(&'\'') => at += 3,
-            '\'' => at = find(&text, at + 1, |t, i| !is_word(t[i])),
-            c if is_word(c) => {
-                at = find(&text, at, |t, i| !is_word(t[i]));
-                let word: String = text[start..at].iter().collect();
-                if matches!(word.as_str(), "r" | "br" | "cr") && raw_string(&text, at).is_some() {
-                    at = raw_string(&text, at).unwrap();
-                } else if !c.is_ascii_digit() {
-                    out.push(Token { kind: Kind::Ident(word), line });
-                }
-            }
-            ':' if next == ':' => {
-                out.push(Token { kind: Kind::Punct("::"), line });
-                at += 2;
-            }
-            c => {
-                if !c.is_whitespace() {
-                    out.push(Token { kind: Kind::Other(c), line });
-                }
-                at += 1;
-            }
-        }
-        line += text[start..at.min(text.len())].iter().filter(|c| **c == '\n').count();
-    }
-    out
-}
-
-fn is_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
-}
-
-fn find(text: &[char], from: usize, stop: impl Fn(&[char], usize) -> bool) -> usize {
-    (from..text.len()).find(|i| stop(text, *i)).unwrap_or(text.len())
-}
-
-fn block_comment(text: &[char], from: usize) -> usize {
-    let (mut depth, mut at) = (0, from);
-    while at < text.len() {
-        match (text[at], text.get(at + 1)) {
-            ('/', Some('*')) => (depth, at) = (depth + 1, at + 2),
-            ('*', Some('/')) => (depth, at) = (depth - 1, at + 2),
-            _ => at += 1,
-        }
-        if depth == 0 {
-            break;
-        }
-    }
-    at
-}
-
-fn string(text: &[char], from: usize) -> usize {
-    let mut at = from + 1;
-    while at < text.len() && text[at] != '"' {
-        at += if text[at] == '\\' { 2 } else { 1 };
-    }
-    at + 1
-}
-
-/// Returns the end of the raw string whose hashes begin at `from`, if there is one.
-fn raw_string(text: &[char], from: usize) -> Option<usize> {
-    let quote = find(text, from, |t, i| t[i] != '#');
-    (text.get(quote) == Some(&'"')).then(|| {
-        let hashes = quote - from;
-        let ends = |t: &[char], i: usize| t[i] == '"' && (1..=hashes).all(|h| t.get(i + h) == Some(&'#'));
-        find(text, quote + 1, ends) + hashes + 1
-    })
-}
-
-/// Returns the index after the group that opens at `index` (`(`, `[` or `{`).
-fn after_group(tokens: &[Token], index: usize) -> usize {
-    let mut depth = 0;
-    for (i, token) in tokens.iter().enumerate().skip(index) {
-        match token.kind {
-            Kind::Other('(' | '[' | '{') => depth += 1,
-            Kind::Other(')' | ']' | '}') => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return i + 1;
-        }
-    }
-    tokens.len()
-}
-
-/// Returns the index after the item that begins at `at`, including its attributes.
-fn after_item(tokens: &[Token], mut at: usize) -> usize {
-    while tokens.get(at).is_some_and(|t| t.is('#')) {
-        at = after_group(tokens, at + 1);
-    }
-    let first = tokens.get(at).and_then(Token::ident).unwrap_or_default();
-    let item = [
-        "fn",
-        "pub",
-        "impl",
-        "mod",
-        "struct",
-        "enum",
-        "trait",
-        "async",
-        "unsafe",
-        "macro_rules",
-        "use",
-        "const",
-        "static",
-        "type",
-        "extern",
-        "let",
-    ];
-    let to_semicolon =
-        tokens[at..].iter().take(5).any(|t| matches!(t.ident(), Some("use" | "let" | "static" | "type")));
-    while at < tokens.len() {
-        match tokens[at].kind {
-            Kind::Other('{') if !to_semicolon => return after_group(tokens, at),
-            Kind::Other('(' | '[' | '{') => at = after_group(tokens, at),
-            Kind::Other(';') => return at + 1,
-            Kind::Other(',') if !item.contains(&first) => return at + 1,
-            Kind::Other(')' | ']' | '}') => return at,
-            _ => at += 1,
-        }
-    }
-    at
-}
-
-/// Returns a flag per token that is set under `#[cfg(test)]`, and the names of test-only modules in other files.
-pub(super) fn test_code(tokens: &[Token]) -> (Vec<bool>, Vec<String>) {
-    let (mut under, mut modules, mut at) = (vec![false; tokens.len()], Vec::new(), 0);
-    while at < tokens.len() {
-        let inner = tokens[at].is('#') && tokens.get(at + 1).is_some_and(|t| t.is('!'));
-        let open = at + 1 + usize::from(inner);
-        let attribute = tokens[at].is('#') && tokens.get(open).is_some_and(|t| t.is('['));
-        if !attribute {
-            at += 1;
-            continue;
-        }
-        let end = after_group(tokens, open);
-        let words: Vec<&str> = tokens[open..end].iter().filter_map(Token::ident).collect();
-        // Code under `not(test)` or `any(test, ..)` can be part of a release build.
-        let test = words.first() == Some(&"cfg")
-            && words.contains(&"test")
-            && !words.contains(&"not")
-            && !words.contains(&"any");
-        if test {
-            let stop = if inner { tokens.len() } else { after_item(tokens, end) };
-            under[at..stop].fill(true);
-            if let [.., keyword, name, semicolon] = &tokens[at..stop]
-                && keyword.ident() == Some("mod")
-                && semicolon.is(';')
-            {
-                modules.extend(name.ident().map(str::to_owned));
-            }
-            at = stop;
-        } else {
-            at = end;
-        }
-    }
-    (under, modules)
-}
+use crate::{files, read};
 
 /// A path and its location, with `super`, `self` and `quorate` resolved to `crate::..`.
-#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct PathUse {
     pub(super) path: Vec<String>,
     pub(super) line: usize,
     pub(super) test: bool,
 }
 
-/// Returns every path in a file. `module` is the file's module path, such as `["quorum", "get"]`.
-pub(super) fn paths(tokens: &[Token], under_test: &[bool], module: &[String]) -> Vec<PathUse> {
-    let (mut out, mut at, mut inline) = (Vec::new(), 0, Vec::new());
-    let mut depth = 0;
-    while at < tokens.len() {
-        let token = &tokens[at];
-        match &token.kind {
-            Kind::Other('{') => depth += 1,
-            Kind::Other('}') => {
-                depth -= 1;
-                inline.retain(|(opened, _)| *opened < depth + 1);
-            }
-            Kind::Ident(word) if word == "mod" && tokens.get(at + 2).is_some_and(|t| t.is('{')) => {
-                inline.push((depth + 1, tokens[at + 1].ident().unwrap_or_default().to_owned()));
-                depth += 1;
-                at += 3;
-                continue;
-            }
-            // The path in a visibility imports nothing.
-            Kind::Ident(word) if word == "pub" && tokens.get(at + 1).is_some_and(|t| t.is('(')) => {
-                let is_visibility = matches!(tokens[at + 2].ident(), Some("in" | "super"));
-                at = if is_visibility { after_group(tokens, at + 1) } else { at + 1 };
-                continue;
-            }
-            Kind::Ident(_) => {
-                let mut place = module.to_vec();
-                place.extend(inline.iter().map(|(_, name)| name.clone()));
-                let mut found = Vec::new();
-                let end = parse_use_tree(tokens, at, &[], &mut found);
-                out.extend(found.into_iter().map(|(path, i)| PathUse {
-                    path: resolve(path, &place),
-                    line: tokens[i].line,
-                    test: under_test[i],
-                }));
-                at = end;
-                continue;
-            }
-            _ => {}
-        }
-        at += 1;
-    }
-    out
+/// The paths and test modules of one file.
+#[derive(Default)]
+pub(super) struct Scan {
+    pub(super) paths: Vec<PathUse>,
+    test_modules: Vec<Vec<String>>,
+    /// The module being visited.
+    module: Vec<String>,
+    /// True while the visited code is under `#[cfg(test)]`.
+    in_test: bool,
 }
 
-/// Reads one path or `use` tree that begins at `at`; returns the token after it.
-fn parse_use_tree(tokens: &[Token], mut at: usize, prefix: &[String], out: &mut Vec<(Vec<String>, usize)>) -> usize {
-    let (mut path, start) = (prefix.to_vec(), at);
-    loop {
-        match tokens.get(at).map(|t| &t.kind) {
-            Some(Kind::Ident(name)) => path.push(name.clone()),
-            Some(Kind::Other('*')) => path.push("*".to_owned()),
-            Some(Kind::Other('{')) => {
-                let end = after_group(tokens, at);
-                at += 1;
-                while at < end - 1 {
-                    let before = at;
-                    at = parse_use_tree(tokens, at, &path, out);
-                    // Skip `as name` and anything else up to the next comma.
-                    while at < end - 1 && !tokens[at].is(',') {
-                        at += 1;
-                    }
-                    at = (at + 1).max(before + 1);
-                }
-                return end;
-            }
-            _ => break,
-        }
-        at += 1;
-        if !tokens.get(at).is_some_and(Token::is_colons) {
-            break;
-        }
-        at += 1;
+impl Scan {
+    pub(super) fn of(file: &str, source: &str, whole_file_is_test: bool) -> Self {
+        let syntax =
+            syn::parse_file(source).unwrap_or_else(|error| panic!("src/{file}:{}: {error}", error.span().start().line));
+        let mut scan = Self { module: module_of(file), in_test: whole_file_is_test, ..Self::default() };
+        scan.visit_file(&syntax);
+        scan
     }
-    out.push((path, start));
-    at.max(start + 1)
+
+    fn add_path(&mut self, segments: &[Ident]) {
+        // `self` alone is a value.
+        let Some(last) = segments.last().filter(|_| segments != ["self"]) else { return };
+        let path = resolve(segments.iter().map(Ident::to_string).collect(), &self.module);
+        self.paths.push(PathUse { path, line: last.span().start().line, test: self.in_test });
+    }
+
+    fn add_use_tree(&mut self, prefix: &[Ident], tree: &UseTree) {
+        let with = |name: &Ident| [prefix, std::slice::from_ref(name)].concat();
+        match tree {
+            UseTree::Path(path) => self.add_use_tree(&with(&path.ident), &path.tree),
+            UseTree::Name(name) => self.add_path(&with(&name.ident)),
+            UseTree::Rename(rename) => self.add_path(&with(&rename.ident)),
+            // `*` is not an identifier, so `_` stands for it.
+            UseTree::Glob(glob) => self.add_path(&with(&Ident::new("_", glob.star_token.span))),
+            UseTree::Group(group) => group.items.iter().for_each(|tree| self.add_use_tree(prefix, tree)),
+        }
+    }
+
+    /// Adds the paths in the arguments of a macro or attribute, which need not be Rust syntax.
+    fn add_tokens(&mut self, prefix: &[Ident], tokens: TokenStream) {
+        let mut path = Vec::new();
+        let mut colons = 0;
+        for token in tokens {
+            let continues_path = colons == 2;
+            match token {
+                TokenTree::Punct(punct) if punct.as_char() == ':' => {
+                    colons += 1;
+                    continue;
+                }
+                TokenTree::Punct(punct) if punct.as_char() == '*' && continues_path => {
+                    path.push(Ident::new("_", punct.span()))
+                }
+                TokenTree::Ident(name) if continues_path => path.push(name),
+                TokenTree::Ident(name) => self.add_path(&mem::replace(&mut path, [prefix, &[name]].concat())),
+                TokenTree::Group(group) if continues_path => self.add_tokens(&mem::take(&mut path), group.stream()),
+                TokenTree::Group(group) => {
+                    if path != ["pub"] || group.delimiter() != Delimiter::Parenthesis {
+                        self.add_tokens(&[], group.stream());
+                    }
+                    self.add_path(&mem::take(&mut path));
+                }
+                _ => self.add_path(&mem::take(&mut path)),
+            }
+            colons = 0;
+        }
+        self.add_path(&path);
+    }
+}
+
+/// Ends the effect of a `#[cfg(test)]` with the node that carries it. syn visits a node's attributes first.
+macro_rules! attribute_scopes {
+    ($($method:ident: $node:ident),*) => {$(
+        fn $method(&mut self, node: &syn::$node) {
+            let outer = self.in_test;
+            visit::$method(self, node);
+            self.in_test = outer;
+        }
+    )*};
+}
+
+impl Visit<'_> for Scan {
+    attribute_scopes! {
+        visit_item: Item, visit_impl_item: ImplItem, visit_trait_item: TraitItem, visit_stmt: Stmt, visit_expr: Expr,
+        visit_arm: Arm, visit_field: Field, visit_field_value: FieldValue, visit_field_pat: FieldPat, visit_pat: Pat,
+        visit_variant: Variant, visit_fn_arg: FnArg, visit_generic_param: GenericParam
+    }
+
+    fn visit_attribute(&mut self, attribute: &syn::Attribute) {
+        self.in_test |= attribute.path().is_ident("cfg") && requires_test(&attribute.meta);
+        visit::visit_attribute(self, attribute);
+    }
+
+    fn visit_item_mod(&mut self, item: &syn::ItemMod) {
+        self.module.push(item.ident.to_string());
+        visit::visit_item_mod(self, item);
+        if self.in_test {
+            self.test_modules.push(self.module.clone());
+        }
+        self.module.pop();
+    }
+
+    fn visit_use_tree(&mut self, tree: &UseTree) {
+        self.add_use_tree(&[], tree);
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.add_path(&path.segments.iter().map(|segment| segment.ident.clone()).collect::<Vec<_>>());
+        visit::visit_path(self, path);
+    }
+
+    fn visit_token_stream(&mut self, tokens: &TokenStream) {
+        self.add_tokens(&[], tokens.clone());
+    }
+
+    /// Skips the path in a visibility, which imports nothing.
+    fn visit_visibility(&mut self, _: &syn::Visibility) {}
+}
+
+/// Returns whether a condition holds only in tests. Code under `not(test)` or `any(test, ..)` can be part of a release.
+fn requires_test(condition: &Meta) -> bool {
+    match condition {
+        Meta::List(list) if list.path.is_ident("cfg") || list.path.is_ident("all") => {
+            list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated).unwrap().iter().any(requires_test)
+        }
+        _ => condition.path().is_ident("test"),
+    }
 }
 
 fn resolve(path: Vec<String>, place: &[String]) -> Vec<String> {
@@ -325,30 +180,11 @@ pub(super) fn has_prefix<S: AsRef<str>>(path: &[String], prefix: &[S]) -> bool {
 
 /// Reads all Rust files in `src/`, keyed by relative path.
 pub(super) fn sources() -> BTreeMap<String, String> {
-    fn walk(dir: &Path, below: &str, out: &mut BTreeMap<String, String>) {
-        for entry in fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            let name = format!("{below}{}", path.file_name().unwrap().to_str().unwrap());
-            if path.is_dir() {
-                walk(&path, &format!("{name}/"), out);
-            } else if name.ends_with(".rs") {
-                out.insert(name, fs::read_to_string(&path).unwrap());
-            }
-        }
-    }
-    let mut out = BTreeMap::new();
-    walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "", &mut out);
-    out
+    files("src", ".rs").iter().map(|path| (path.replacen("src/", "", 1), read(path))).collect()
 }
 
 /// Returns the files of `#[cfg(test)]` modules and their submodules.
 pub(super) fn test_files(sources: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let mut roots = Vec::new();
-    for (file, source) in sources {
-        let place = module_of(file);
-        for name in test_code(&tokens(source)).1 {
-            roots.push(place.iter().cloned().chain([name]).collect::<Vec<_>>());
-        }
-    }
+    let roots: Vec<_> = sources.iter().flat_map(|(file, source)| Scan::of(file, source, false).test_modules).collect();
     sources.keys().filter(|file| roots.iter().any(|root| has_prefix(&module_of(file), root))).cloned().collect()
 }
