@@ -111,9 +111,23 @@ fn docs_links_resolve_to_pages_and_anchors() {
     assert!(followed > 80, "{followed}");
 }
 
+#[test]
+fn links_outside_the_book_resolve_to_files_and_anchors() {
+    for name in ["README.md", "CHANGELOG.md", "data/README.md"] {
+        let path = root().join(name);
+        for link in links(&read(name)).iter().filter(|link| !link.contains("://")) {
+            let (file, place) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            assert!(target.exists(), "{name}: {link}");
+            assert!(place.is_empty() || anchors(&read(target.to_str().unwrap())).contains(place), "{name}: {link}");
+        }
+    }
+}
+
 /// Extracts the `quorate` commands from a page's code blocks and inline code.
 fn commands_in(text: &str) -> Vec<String> {
-    let (mut found, mut fenced) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut fenced = false;
     for line in text.lines() {
         if line.starts_with("```") {
             fenced = !fenced;

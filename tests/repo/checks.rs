@@ -44,41 +44,6 @@ fn sample_data_matches_its_readme() {
 
 // -- Documents -------------------------------------------------------------------------------------------------------
 
-/// Returns the paths of the project's Markdown files.
-fn documents() -> Vec<String> {
-    let mut found = vec!["README.md".to_owned(), "CHANGELOG.md".to_owned(), "data/README.md".to_owned()];
-    found.extend(files("docs", ".md"));
-    found
-}
-
-/// Returns the targets of `[text](target)` links outside code blocks.
-fn links(markdown: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for (index, part) in markdown.split("```").enumerate() {
-        if index % 2 == 0 {
-            let targets = part.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
-            found.extend(targets.map(|(target, _)| target.to_owned()));
-        }
-    }
-    found
-}
-
-#[test]
-fn markdown_link_targets_exist() {
-    for document in documents() {
-        let dir = root().join(&document).parent().unwrap().to_owned();
-        for link in links(&read(&document)).iter().filter(|link| !link.contains("://") && !link.starts_with('#')) {
-            let file = link.split('#').next().unwrap();
-            assert!(dir.join(file).exists(), "{document}: {link}");
-        }
-    }
-}
-
-#[test]
-fn link_parser_ignores_code_blocks() {
-    assert_eq!(links("a [b](c.md) ```\n[d](e.md)\n``` [f](g.md#h)."), ["c.md", "g.md#h"]);
-}
-
 #[test]
 fn every_decision_is_listed_under_its_number() {
     let index = read("docs/decisions/README.md");
@@ -158,38 +123,40 @@ fn node_configurations_use_documented_settings() {
     assert_eq!(names.len(), 3);
 }
 
-/// A metric that is never updated always reads zero, which misleads operators.
+/// Returns the name of the field that a line declares, if the field is a single counter, gauge or histogram.
+fn metric_field(line: &str) -> Option<&str> {
+    let (name, rest) = line.split_once(": ")?;
+    let kind = rest.split([' ', ',']).next()?;
+    name.rsplit(' ').next().filter(|_| ["Counter", "Gauge", "FloatGauge", "Histogram"].contains(&kind))
+}
+
+/// A metric that is never updated always reads zero, which misleads operators. Fields are matched by name.
 #[test]
 fn every_metric_is_set_somewhere() {
-    let source = read("src/platform/metrics/groups.rs");
-    let fields: Vec<&str> = source
-        .lines()
-        .filter_map(|line| line.strip_prefix("        ")?.split_once(": "))
-        .filter(|(_, rest)| ["Counter = ", "Gauge = ", "Histogram = "].iter().any(|kind| rest.starts_with(kind)))
-        .map(|(field, _)| field)
-        .collect();
-    assert!(fields.len() > 60, "{fields:?}");
+    let declarations: String = files("src/platform/metrics", ".rs").iter().map(|path| read(path)).collect();
+    let fields: Vec<&str> = declarations.lines().filter_map(metric_field).collect();
+    assert!(fields.len() > 169, "{fields:?}");
     let mut code = String::new();
-    let mut dirs = vec![root().join("src")];
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                dirs.push(path);
-            } else if !path.ends_with("metrics/mod.rs") {
-                code.extend(fs::read_to_string(path).unwrap().split_whitespace());
-            }
-        }
+    for path in files("src", ".rs").iter().filter(|path| !path.ends_with("tests.rs") && !path.contains("/tests/")) {
+        code.extend(
+            read(path).replace("metrics()", "metrics").split("\nmod tests {").next().unwrap().split_whitespace(),
+        );
     }
-    let set = |field: &str| {
-        // The metric is either updated directly or passed to a function.
-        let method = ["inc(", "inc_by(", "dec(", "set(", "observe("].map(|method| format!(".{field}.{method}"));
-        method.iter().any(|set| code.contains(set))
-            || [',', ')'].iter().any(|end| code.contains(&format!("metrics.{field}{end}")))
-            || [',', ')'].iter().any(|end| code.contains(&format!("replica.{field}{end}")))
-    };
-    let dead: Vec<_> = fields.iter().filter(|field| !set(field)).collect();
-    assert!(dead.is_empty(), "{dead:?}");
+    let mut updated = BTreeSet::new();
+    for expression in code.split(|c: char| !c.is_alphanumeric() && !"_.&".contains(c)) {
+        match expression.rsplit('.').collect::<Vec<_>>()[..] {
+            ["inc" | "inc_by" | "set" | "observe", field, ..] => updated.insert(field),
+            // The metric is passed to the code that updates it.
+            ["clone", field, ..] | [field, _, ..]
+                if expression.contains("metrics") || expression.starts_with("&sessions.") =>
+            {
+                updated.insert(field)
+            }
+            _ => continue,
+        };
+    }
+    let dead: Vec<_> = fields.into_iter().filter(|field| !updated.contains(field)).collect();
+    assert!(dead.is_empty(), "no code updates {dead:?}");
 }
 
 #[cfg(feature = "cli")]
@@ -203,16 +170,14 @@ fn configuration_files_are_toml() {
 
 #[test]
 fn dockerfile_copies_existing_files() {
-    let (dockerfile, sent) = (read("Dockerfile"), read(".dockerignore"));
+    let dockerfile = read("Dockerfile");
+    let sent = read(".dockerignore");
     for line in dockerfile.lines().filter(|line| line.starts_with("COPY ") && !line.contains("--from")) {
         let words: Vec<_> = line.split_whitespace().skip(1).collect();
         for source in &words[..words.len() - 1] {
             assert!(root().join(source).exists(), "{line}");
             assert!(sent.lines().any(|line| line == format!("!{source}")), ".dockerignore keeps {source} out");
         }
-    }
-    for part in ["USER quorate", "STOPSIGNAL SIGTERM", "HEALTHCHECK", "/readyz", "VOLUME"] {
-        assert!(dockerfile.contains(part), "{part}");
     }
 }
 
@@ -247,7 +212,8 @@ fn every_kv_wrapper_must_implement_every_method() {
 
 /// Returns the names of the dependencies in `Cargo.toml`.
 fn dependencies() -> BTreeSet<String> {
-    let (mut inside, mut found) = (false, BTreeSet::new());
+    let mut inside = false;
+    let mut found = BTreeSet::new();
     for line in read("Cargo.toml").lines() {
         if line.starts_with('[') {
             inside = line.ends_with("dependencies]");

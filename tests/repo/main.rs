@@ -58,7 +58,8 @@ fn files(dir: &str, ending: &str) -> Vec<String> {
 
 /// Returns `section.key` for every setting in a configuration file, including commented-out `#key = ...` lines.
 fn settings(toml: &str) -> BTreeSet<String> {
-    let (mut section, mut found) = (String::new(), BTreeSet::new());
+    let mut section = String::new();
+    let mut found = BTreeSet::new();
     for line in toml.lines() {
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_end_matches(']').to_owned();

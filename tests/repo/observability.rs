@@ -51,7 +51,8 @@ fn label_matchers(expression: &str) -> Vec<String> {
 }
 
 fn assert_metrics_exist(expression: &str, place: &str) {
-    let (series, text) = (series(), Metrics::new().text());
+    let series = series();
+    let text = Metrics::new().text();
     for name in metric_names(expression) {
         assert!(series.contains(&name), "{place}: metric {name} is not exported: {expression}");
     }
@@ -183,7 +184,8 @@ fn redis_watches_and_change_feeds_have_panels_and_tested_alerts() {
     let panels = panels(&dashboard);
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
     let shown: BTreeSet<String> = targets.flat_map(|target| metric_names(target["expr"].as_str().unwrap())).collect();
-    let (rules, tests) = (rules(), read("config/prometheus/quorate.test.yml"));
+    let rules = rules();
+    let tests = read("config/prometheus/quorate.test.yml");
     for prefix in ["quorate_redis_", "quorate_watch_", "quorate_changes_"] {
         let hidden: Vec<String> =
             series().into_iter().filter(|name| name.starts_with(prefix) && !shown.contains(name)).collect();

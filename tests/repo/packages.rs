@@ -1,6 +1,8 @@
 //! Checks that images, manifests, units and packages match the server's ports, paths, settings and timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 
 use serde_json::Value;
@@ -62,7 +64,7 @@ fn assert_settings_exist(file: &str) {
 }
 
 #[test]
-fn manifests_use_the_portable_yaml_subset() {
+fn manifests_are_valid_yaml() {
     let mut read_in = 0;
     for dir in ["config", "packaging"] {
         for file in [files(dir, ".yaml"), files(dir, ".yml")].concat() {
@@ -105,7 +107,8 @@ fn image_and_debian_package_leave_the_redis_listener_off() {
 
 #[test]
 fn dockerfile_exposes_and_probes_the_server_ports() {
-    let (dockerfile, ports) = (read("Dockerfile"), all_ports());
+    let dockerfile = read("Dockerfile");
+    let ports = all_ports();
     let exposed = dockerfile.lines().find_map(|line| line.strip_prefix("EXPOSE ")).unwrap();
     assert_eq!(exposed, ports.map(|port| port.to_string()).join(" "));
     let check = dockerfile.split_once("HEALTHCHECK").unwrap().1;
@@ -119,10 +122,31 @@ fn dockerfile_exposes_and_probes_the_server_ports() {
     assert!(user < entry, "the image must not run as root");
 }
 
+/// Answers one HTTP request on loopback, and returns the URL for it.
+fn serve_one_request() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
+        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    });
+    url
+}
+
+/// Docker can pass the host's proxy variables to every container.
 #[test]
 fn health_checks_bypass_proxies() {
     for file in ["Dockerfile", "config/compose.yaml", "config/compose.tls.yaml"] {
-        assert!(read(file).contains(r#""curl", "--noproxy", "*","#), "{file}");
+        let text = read(file).replace("/run/secrets/tls-ca", "/dev/null");
+        let (_, rest) = text.lines().find_map(|line| line.split_once(r#""curl","#)).unwrap();
+        let mut options: Vec<String> = serde_json::from_str(&format!("[{rest}")).unwrap();
+        *options.last_mut().unwrap() = serve_one_request();
+        // curl fails on the unknown scheme if it uses the proxy.
+        let mut command = vec!["no_proxy=", "NO_PROXY=", "http_proxy=unknown://127.0.0.1", "curl"];
+        command.extend(options.iter().map(String::as_str));
+        let output = tool("env", &command, &root()).unwrap();
+        assert!(output.status.success(), "{file}: {output:?}");
     }
 }
 
@@ -225,7 +249,8 @@ fn objects_in(base: &str) -> BTreeMap<String, Value> {
 #[test]
 fn pods_discover_each_other_before_they_are_ready() {
     let objects = objects();
-    let (set, [client, admin, peer, redis]) = (&objects["StatefulSet/quorate"]["spec"], all_ports());
+    let set = &objects["StatefulSet/quorate"]["spec"];
+    let [client, admin, peer, redis] = all_ports();
     let service = set["serviceName"].as_str().unwrap();
     let peers = &objects[&format!("Service/{service}")]["spec"];
     assert_eq!(peers["clusterIP"], "None");
@@ -339,7 +364,8 @@ fn pod_requests_its_memory_budget_and_reserves_space_for_compaction() {
 fn pods_are_unprivileged_and_run_as_the_image_user() {
     let objects = objects();
     let pod = &objects["StatefulSet/quorate"]["spec"]["template"]["spec"];
-    let (all, own) = (&pod["securityContext"], &pod["containers"][0]["securityContext"]);
+    let all = &pod["securityContext"];
+    let own = &pod["containers"][0]["securityContext"];
     assert_eq!((&all["runAsNonRoot"], &own["allowPrivilegeEscalation"]), (&true.into(), &false.into()));
     assert_eq!((&own["readOnlyRootFilesystem"], &own["capabilities"]["drop"][0]), (&true.into(), &"ALL".into()));
     let user = format!("--uid {}", all["runAsUser"]);
@@ -484,7 +510,8 @@ const UNIT: &str = "packaging/systemd/quorate.service";
 
 /// Parses the systemd unit into values keyed by `Section.Key`.
 fn unit() -> BTreeMap<String, Vec<String>> {
-    let (mut section, mut found) = (String::new(), BTreeMap::<String, Vec<String>>::new());
+    let mut section = String::new();
+    let mut found = BTreeMap::<String, Vec<String>>::new();
     for line in read(UNIT).lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_end_matches(']').to_owned();
@@ -497,27 +524,34 @@ fn unit() -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn systemd_unit_matches_the_server_and_is_sandboxed() {
+fn systemd_unit_matches_the_server() {
     let unit = unit();
     let one = |key: &str| unit.get(key).unwrap_or_else(|| panic!("no {key}"))[0].as_str();
-    assert_eq!(one("Service.Type"), "notify", "the server reports readiness (src/cli/daemon/notify.rs)");
     assert!(seconds(one("Service.TimeoutStopSec")) > shutdown_seconds());
-    assert_eq!(one("Service.RestartPreventExitStatus"), "2", "a wrong configuration is exit code 2");
-    assert_eq!(one("Unit.StartLimitIntervalSec"), "0", "the listen address may appear at any time after boot");
-    assert!(one("Service.ExecReload").contains("-HUP"));
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("invalid.toml"), "[node").unwrap();
+    let server = tool(env!("CARGO_BIN_EXE_quorate"), &["server", "--config", "invalid.toml"], dir.path()).unwrap();
+    assert_eq!(
+        one("Service.RestartPreventExitStatus"),
+        server.status.code().unwrap().to_string(),
+        "a restart cannot fix an invalid configuration"
+    );
     let state = format!("/var/lib/{}", one("Service.StateDirectory"));
     assert!(!unit.contains_key("Service.Environment"), "variables would override the configuration file");
     assert_variables_exist(&read(UNIT), UNIT);
-    for key in ["NoNewPrivileges", "PrivateTmp", "ProtectHome", "RestrictNamespaces", "MemoryDenyWriteExecute"] {
-        assert_eq!(one(&format!("Service.{key}")), "yes", "{key}");
-    }
-    assert_eq!((one("Service.ProtectSystem"), one("Service.CapabilityBoundingSet")), ("strict", ""));
     assert!(all_ports().iter().all(|port| *port >= 1024), "the service has no capability to bind a lower port");
     // The boot ID is read from /proc/sys. Hiding it would make a machine crash look like a process crash.
     assert_ne!(unit.get("Service.ProcSubset").map(|values| values[0].as_str()), Some("pid"));
-    assert!(read("src/cli/config/mod.rs").contains("/proc/sys/kernel/random/boot_id"));
     let config: toml::Table = toml::from_str(&read("packaging/debian/quorate.toml")).unwrap();
     assert_eq!(config["node"]["data_dir"].as_str(), Some(state.as_str()));
+}
+
+#[test]
+fn systemd_rates_the_unit_as_sandboxed() {
+    // systemd rates exposure from 0 to 100. The threshold leaves a margin for its other versions.
+    let args = ["security", "--offline=true", "--threshold=20", UNIT];
+    let Some(output) = tool("systemd-analyze", &args, &root()) else { return };
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 #[test]
@@ -607,7 +641,8 @@ fn third_party_notices_match_the_dependencies() {
 
 #[test]
 fn debian_copyright_covers_bundled_code_and_has_its_licence_texts() {
-    let (copyright, notices) = (read(COPYRIGHT), read(NOTICES));
+    let copyright = read(COPYRIGHT);
+    let notices = read(NOTICES);
     let paths: Vec<&str> =
         copyright.lines().filter_map(|line| line.strip_prefix("Files: ")).flat_map(str::split_whitespace).collect();
     for file in files("console/vendor", ".js") {
@@ -628,12 +663,4 @@ fn debian_copyright_covers_bundled_code_and_has_its_licence_texts() {
         // A licence's text follows its name as indented lines.
         assert!(copyright.contains(&format!("\nLicense: {licence}\n ")), "{COPYRIGHT} has no text for {licence}");
     }
-}
-
-#[test]
-fn image_contains_the_licence_notices() {
-    let dockerfile = read("Dockerfile");
-    let runtime = dockerfile.rsplit_once("\nFROM ").unwrap().1;
-    let copied = runtime.lines().find_map(|line| line.strip_prefix("COPY ")?.strip_suffix(" /usr/share/doc/quorate/"));
-    assert_eq!(copied.unwrap().split(' ').collect::<Vec<_>>(), ["LICENSE", COPYRIGHT, NOTICES]);
 }

@@ -40,7 +40,8 @@ struct Setting {
 }
 
 fn documented_settings() -> Vec<(String, String, Vec<Setting>)> {
-    let (mut sections, mut description) = (Vec::<(String, String, Vec<Setting>)>::new(), Vec::new());
+    let mut sections = Vec::<(String, String, Vec<Setting>)>::new();
+    let mut description = Vec::new();
     let mut shared = String::new();
     for line in read("config/quorate.toml").lines() {
         if let Some(name) = line.strip_prefix('[') {
@@ -211,7 +212,8 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
             for (path, method, one) in operations().filter(|(_, method, _)| *method != "head") {
                 if names.iter().any(|name| path.starts_with(name)) {
                     let good = one["responses"].as_object().unwrap().keys().filter(|status| status.as_str() < "4");
-                    let (method, description) = (method.to_uppercase(), text(&one["summary"]));
+                    let method = method.to_uppercase();
+                    let description = text(&one["summary"]);
                     table += &format!(
                         "| `{method} {path}` | {description} | {} |\n",
                         good.cloned().collect::<Vec<_>>().join(", ")
@@ -246,7 +248,8 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
         "codes" => {
             let mut table = "| code | status | meaning |\n|---|---|---|\n".to_owned();
             for code in documents[0]["components"]["schemas"]["Code"]["oneOf"].as_array().unwrap() {
-                let (name, description) = (text(&code["const"]), text(&code["description"]));
+                let name = text(&code["const"]);
+                let description = text(&code["description"]);
                 table += &format!("| `{name}` | {} | {description} |\n", code["x-status"]);
             }
             table
@@ -259,7 +262,8 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
 fn http_reference_is_up_to_date() {
     let documents = [openapi::client(), openapi::admin()].map(|text| serde_json::from_slice::<Value>(&text).unwrap());
     let page = read("docs/reference/http.md");
-    let (mut text, mut made) = (String::new(), 0);
+    let mut text = String::new();
+    let mut made = 0;
     let mut parts = page.split("<!-- ");
     text += parts.next().unwrap();
     for part in parts {

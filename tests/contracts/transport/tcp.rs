@@ -520,53 +520,6 @@ async fn the_port_is_free_after_shutdown() {
     again.shutdown().await;
 }
 
-/// Prints the CPU time per call with both peers in one process. Run it manually in release mode.
-#[test]
-#[ignore = "benchmark without assertions"]
-fn cost_per_call() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(async {
-        let (a, _, _) = serving(1, TcpConfig::default()).await;
-        let (b, address, _) = serving(2, TcpConfig::default()).await;
-        let a = Arc::new(a);
-        let calls = 400_000;
-        let cpu = cpu_micros();
-        let workers: Vec<_> = (0..256)
-            .map(|_| {
-                let (a, address) = (a.clone(), address.clone());
-                runtime.spawn(async move {
-                    for _ in 0..calls / 256 {
-                        a.call(
-                            &address,
-                            None,
-                            echo_request(&b"0123456789012345678901234567890123456789"[..]),
-                            LONG_TIMEOUT,
-                        )
-                        .await
-                        .unwrap();
-                    }
-                })
-            })
-            .collect();
-        for worker in workers {
-            worker.await.unwrap();
-        }
-        let stats = a.counters().snapshot();
-        let per_call = (cpu_micros() - cpu) as f64 / f64::from(calls);
-        let per_write = stats.frames_out as f64 / stats.writes as f64;
-        println!("{per_call:.2} us CPU per call and reply, {per_write:.1} frames per write");
-        a.shutdown().await;
-        b.shutdown().await;
-    });
-}
-
-/// Reads this process's CPU time from /proc, at 10 ms resolution.
-fn cpu_micros() -> u64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
-    (fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()) * 10_000
-}
-
 /// Dials streams that behave like TLS over a full socket: writes are buffered, and a flush takes many polls.
 struct BufferingNet;
 
