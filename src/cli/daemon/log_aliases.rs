@@ -37,8 +37,10 @@ const RENAMED_MODULES: [(&str, &str); 32] = [
     ("quorate::replica::room", "quorate::replica::disk_space"),
 ];
 
-/// Modules of release 0.4.0, each with the modules outside it to which some of its log lines have moved.
-const SPLIT_MODULES: [(&str, &[&str]); 3] = [
+/// Released modules, each with the modules outside it to which some of its log lines have moved.
+const SPLIT_MODULES: [(&str, &[&str]); 5] = [
+    ("quorate::coordinator", &["quorate::dynamo::service"]),
+    ("quorate::dynamo::coordinator", &["quorate::dynamo::service"]),
     ("quorate::http", &["quorate::listener"]),
     ("quorate::http::serve", &["quorate::listener::accept", "quorate::listener::socket"]),
     ("quorate::node", &["quorate::feed"]),
@@ -84,6 +86,18 @@ const MOVED_MODULES: [(&str, &str); 36] = [
     ("watch", "features::watch"),
 ];
 
+/// The modules below `quorate::dynamo` in release 0.6.0 that log and have moved since, and their current parents.
+const REGROUPED_MODULES: [(&str, &str); 8] = [
+    ("coordinator::anti_entropy", "service"),
+    ("replica::census", "replica::upkeep"),
+    ("replica::compare", "replica::recovery"),
+    ("replica::ingest", "replica::recovery"),
+    ("replica::leaves", "replica::upkeep"),
+    ("replica::maintenance", "replica::upkeep"),
+    ("replica::scrub", "replica::upkeep"),
+    ("replica::stranded", "replica::recovery"),
+];
+
 /// Replaces the released module paths in a log filter with the current ones.
 pub(crate) fn resolve(filter: &str) -> String {
     filter.split(',').map(resolve_directive).collect::<Vec<_>>().join(",")
@@ -97,12 +111,18 @@ fn resolve_directive(directive: &str) -> String {
     directives.join(",")
 }
 
-/// Returns the current path of a module of release 0.4.0.
+/// Returns the current path of a module of release 0.4.0 or later.
 fn current_path(module: &str) -> String {
     let Some(below_crate) = module.strip_prefix("quorate::") else { return module.to_owned() };
     let (top, rest) = below_crate.split_at(below_crate.find("::").unwrap_or(below_crate.len()));
     let moved = MOVED_MODULES.iter().find(|(released, _)| *released == top).map_or(top, |(_, path)| path);
-    format!("quorate::{moved}{rest}")
+    let path = format!("quorate::{moved}{rest}");
+    let regrouped =
+        REGROUPED_MODULES.iter().find(|(released, _)| path.strip_prefix("quorate::dynamo::") == Some(released));
+    match regrouped.zip(path.rsplit_once("::")) {
+        Some(((_, parent), (_, name))) => format!("quorate::dynamo::{parent}::{name}"),
+        None => path,
+    }
 }
 
 #[cfg(test)]
@@ -122,6 +142,10 @@ mod tests {
         for (released, current) in RENAMED_MODULES {
             assert!(current == SLOW_LOG || module_exists(&current_path(current)), "{current} does not exist");
             assert!(!module_exists(&current_path(released)), "an alias hides {released}");
+        }
+        for (released, _) in REGROUPED_MODULES {
+            let released = format!("quorate::dynamo::{released}");
+            assert!(module_exists(&resolve(&released)) && !module_exists(&released), "{released}");
         }
         for (released, current) in MOVED_MODULES {
             assert!(module_exists(&format!("quorate::{current}")), "{current} does not exist");

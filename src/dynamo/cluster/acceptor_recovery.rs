@@ -20,18 +20,16 @@ use super::layout_manager::{LayoutManager, LocalProgress, POLL_INTERVAL};
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::bugs;
 use crate::platform::env::join::join_all;
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, WirePaxosReply as WireReply};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::paxos::{AcceptorRecovery, Decided, DecisionId, Record, Reply, Value};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::StoreId;
 
-const RECORD: &[u8] = b"layout/paxos";
-
 /// Encodes an acceptor record as a metadata key and value.
 pub(super) fn record_entry(decision: DecisionId, record: &Record) -> (Bytes, Bytes) {
-    (Bytes::from_static(RECORD), [&decision.0[..], &record.encode()].concat().into())
+    (Bytes::from_static(meta_keys::ACCEPTOR), [&decision.0[..], &record.encode()].concat().into())
 }
 
 fn successor_decision_id(parent: &Layout) -> DecisionId {
@@ -41,7 +39,7 @@ fn successor_decision_id(parent: &Layout) -> DecisionId {
 impl LayoutManager {
     /// Reads this store's acceptor record for `decision`, if any.
     pub(super) fn acceptor_record(&self, decision: DecisionId) -> Result<Option<Record>, ReplicaError> {
-        match self.inner.replica.storage().get(Keyspace::Meta, RECORD)? {
+        match self.inner.replica.storage().get(Keyspace::Meta, meta_keys::ACCEPTOR)? {
             Some(bytes) if bytes.starts_with(&decision.0) => {
                 Record::decode(&bytes[32..]).map(Some).map_err(|error| ReplicaError::Malformed(error.to_string()))
             }

@@ -13,7 +13,6 @@
 //! retried until the update times out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,15 +27,13 @@ use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings, GossipedSettings, GuardRails, SettingsTable};
 use crate::platform::env::{Bug, Env};
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{StorageError, meta_keys};
 use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
 use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody};
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::ring::buckets::BUCKETS_MAX;
 use crate::protocol::types::{Bucket, Mono, NodeId, Stamp, StoreId};
 
-const PREFIX: &[u8] = b"buckets/";
-const END: &[u8] = b"buckets0";
 /// Timeout of one settings request to a member.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed settings update or fetch.
@@ -151,16 +148,18 @@ impl std::fmt::Debug for BucketSettingsManager {
 }
 
 fn settings_key(bucket: &Bucket) -> Bytes {
-    [PREFIX, bucket.as_str().as_bytes()].concat().into()
+    [meta_keys::BUCKET_SETTINGS, bucket.as_str().as_bytes()].concat().into()
 }
 
 impl BucketSettingsManager {
     /// Loads the bucket settings from the data directory.
     pub fn load(env: &Env, replica: Replica, peers: Peers, manager: LayoutManager) -> Result<Self, StorageError> {
         let mut table = SettingsTable::default();
-        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+        for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::BUCKET_SETTINGS) {
             let (key, value) = entry?;
-            let bucket = std::str::from_utf8(&key[PREFIX.len()..]).ok().and_then(|name| Bucket::new(name).ok());
+            let bucket = std::str::from_utf8(&key[meta_keys::BUCKET_SETTINGS.len()..])
+                .ok()
+                .and_then(|name| Bucket::new(name).ok());
             // Undecodable entries are skipped and later fetched from peers.
             if let (Some(bucket), Some(settings)) = (bucket, GossipedSettings::decode(&value)) {
                 table.merge(&bucket, &settings);

@@ -4,13 +4,8 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 
-use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::platform::storage::{Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::types::{PartitionId, StoreId};
-
-/// Key prefix of finished transfers.
-pub(super) const FINISHED_PREFIX: &[u8] = b"layout/merged/";
-/// Key prefix of the resume positions of unfinished transfers.
-pub(super) const RESUME_PREFIX: &[u8] = b"layout/point/";
 
 /// Stored record of a finished or partial transfer from one source, for one layout version.
 pub(super) struct Checkpoint {
@@ -28,7 +23,7 @@ pub(super) fn checkpoint_key(prefix: &[u8], partition: PartitionId, source: Stor
 /// the last durably stored key. It is deleted together with the records of finished transfers.
 #[must_use]
 pub fn resume_key(partition: PartitionId, source: StoreId) -> Bytes {
-    checkpoint_key(RESUME_PREFIX, partition, source)
+    checkpoint_key(meta_keys::TRANSFER_POSITIONS, partition, source)
 }
 
 /// Loads the checkpoints under `prefix`. Undecodable ones are skipped, so their transfers are repeated.

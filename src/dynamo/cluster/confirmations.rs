@@ -10,12 +10,10 @@ use super::LayoutSnapshot;
 use super::layout_manager::{LayoutManager, LocalProgress};
 use super::releases::MemberReleases;
 use crate::dynamo::replica::ReplicaError;
-use crate::platform::storage::{Keyspace, Storage};
+use crate::platform::storage::{Keyspace, Storage, meta_keys};
 use crate::protocol::ring::confirmation::{Confirmations, decide, set_optional_members};
 use crate::protocol::ring::{Chain, Release, Tracker};
 use crate::protocol::types::StoreId;
-
-const RECORD: &[u8] = b"layout/confirmations";
 
 /// Time for which a change also waits for bystanders that are up. In a healthy cluster, every member then knows of a
 /// short change when it completes.
@@ -57,7 +55,7 @@ struct ReleaseRecord {
 impl ConfirmationState {
     /// Loads the state. A store without one is new, or ran an older release whose `synced` counted as confirmations.
     pub(super) fn load(storage: &dyn Storage, chain: &Chain, tracker: &Tracker) -> Result<Self, ReplicaError> {
-        let record = match storage.get(Keyspace::Meta, RECORD)? {
+        let record = match storage.get(Keyspace::Meta, meta_keys::CONFIRMATIONS)? {
             Some(bytes) => Record::decode(bytes)
                 .map_err(|_| ReplicaError::Malformed("the stored layout confirmations cannot be read".into()))?,
             None => Record {
@@ -92,7 +90,7 @@ impl ConfirmationState {
                 .map(|(store, release)| ReleaseRecord { store: bytes(store), release: release.to_string() })
                 .collect(),
         };
-        (Bytes::from_static(RECORD), record.encode_to_vec().into())
+        (Bytes::from_static(meta_keys::CONFIRMATIONS), record.encode_to_vec().into())
     }
 
     /// Returns the state to flush next, if it differs. A store that `was_rolled_back` decides nothing.

@@ -7,7 +7,6 @@
 //! alone, because a proposal may be decided much later. A node with an old fence proposes an unchanged layout instead.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,15 +18,12 @@ use super::layout_manager::POLL_INTERVAL;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Bug;
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::meta_keys;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::change::repeat_newest;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
 
-/// A stored fence has the key prefix | ID (u64), and the value layout version (u64) | bucket.
-const PREFIX: &[u8] = b"fences/";
-const END: &[u8] = b"fences0";
 /// Age at which a node assumes that a fence's owner has failed.
 pub(crate) const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Random extra delay for each member, so that few of them propose at once.
@@ -99,7 +95,7 @@ impl HiddenWrite {
 pub(crate) struct WriteFences<'a>(pub(crate) &'a LayoutManager);
 
 fn key_of(id: u64) -> Bytes {
-    [PREFIX, &id.to_be_bytes()].concat().into()
+    [meta_keys::FENCES, &id.to_be_bytes()].concat().into()
 }
 
 fn decode(key: &[u8], value: &[u8]) -> Option<(u64, Fence)> {
@@ -115,7 +111,7 @@ impl WriteFences<'_> {
         if inner.env.buggify.injects(Bug::ForgetFence) {
             return Ok(());
         }
-        for entry in inner.replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+        for entry in meta_keys::scan(inner.replica.storage().as_ref(), meta_keys::FENCES) {
             let (key, value) = entry?;
             let unreadable = || ReplicaError::Malformed("a stored write fence cannot be read".into());
             let (id, fence) = decode(&key, &value).ok_or_else(unreadable)?;

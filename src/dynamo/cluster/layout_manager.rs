@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
-use super::checkpoints::{Checkpoint, FINISHED_PREFIX, RESUME_PREFIX, checkpoint_key, load_checkpoints};
+use super::checkpoints::{Checkpoint, checkpoint_key, load_checkpoints};
 use super::confirmations::ConfirmationState;
 use super::fences::{FenceTable, WriteFences};
 use super::in_flight::InFlightOps;
@@ -29,7 +29,7 @@ use crate::dynamo::replica::{BucketFn, Replica, ReplicaError, remove_old_copies}
 use crate::platform::env::join::join_all;
 use crate::platform::env::{Bug, Env, bugs};
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Keyspace, Storage};
+use crate::platform::storage::{Keyspace, Storage, meta_keys};
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
@@ -41,10 +41,6 @@ use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
 use crate::protocol::ring::{Chain, ChainError, Layout, Release, Tracker, Trackers};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
-
-pub(super) const CHAIN: &[u8] = b"layout/chain";
-pub(super) const TRACKER: &[u8] = b"layout/tracker";
-const SYNC_ACK_FENCE: &[u8] = b"layout/pledged";
 
 /// Interval at which layout progress is checked in the absence of events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -122,7 +118,7 @@ pub enum AdoptChainError {
 /// # Errors
 /// Fails on a storage error or if the history cannot be decoded.
 pub fn stored_chain(storage: &dyn Storage) -> Result<Option<Chain>, ReplicaError> {
-    let Some(bytes) = storage.get(Keyspace::Meta, CHAIN)? else { return Ok(None) };
+    let Some(bytes) = storage.get(Keyspace::Meta, meta_keys::LAYOUT_CHAIN)? else { return Ok(None) };
     Chain::decode(&bytes)
         .map(Some)
         .map_err(|error| ReplicaError::Malformed(format!("cannot decode the stored layouts: {error}")))
@@ -180,7 +176,7 @@ impl LayoutManager {
     pub async fn flush(&self, chain: &Chain) -> Result<(), ReplicaError> {
         let replica = &self.inner.replica;
         let since = replica.set_first_layout(chain.newest().version());
-        replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode()), since]).await
+        replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode()), since]).await
     }
 
     /// Activates a flushed layout history, loading the stored tracker, `sync_ack` fence and transfer checkpoints.
@@ -189,22 +185,22 @@ impl LayoutManager {
         let mut progress = inner.progress.lock().await;
         let storage = inner.replica.storage();
         let bad = |what: &str| ReplicaError::Malformed(format!("the stored {what} cannot be read"));
-        let own = match storage.get(Keyspace::Meta, TRACKER)? {
+        let own = match storage.get(Keyspace::Meta, meta_keys::TRACKER)? {
             Some(bytes) => Tracker::decode(&bytes).map_err(|_| bad("tracker"))?,
             // Layout 1 has no predecessor to sync from, so it is complete immediately.
             None if chain.newest().version() == 1 => {
                 let tracker = Tracker { ack: 1, synced: [1].into(), sync_ack: 1 };
-                inner.replica.persist_meta(vec![(Bytes::from_static(TRACKER), tracker.encode())]).await?;
+                inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::TRACKER), tracker.encode())]).await?;
                 tracker
             }
             None => Tracker::default(),
         };
-        let pledged = match storage.get(Keyspace::Meta, SYNC_ACK_FENCE)? {
+        let pledged = match storage.get(Keyspace::Meta, meta_keys::SYNC_ACK_FENCE)? {
             Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| bad("sync_ack fence"))?),
             None => 0,
         };
         let mut merged = FinishedTransfers::default();
-        for point in load_checkpoints(&**inner.replica.storage(), FINISHED_PREFIX)? {
+        for point in load_checkpoints(&**inner.replica.storage(), meta_keys::FINISHED_TRANSFERS)? {
             merged.record(point.partition, point.source, point.layout);
         }
         let mut trackers = Trackers::default();
@@ -357,7 +353,8 @@ impl LayoutManager {
     /// Merges `tracker` into this node's tracker, then flushes and publishes it. Returns whether it advanced.
     async fn advance_tracker(&self, progress: &mut LocalProgress, tracker: &Tracker) -> Result<bool, ReplicaError> {
         let Some(raised) = progress.own.raise(tracker).cloned() else { return Ok(false) };
-        if let Err(error) = self.inner.replica.persist_meta(vec![(Bytes::from_static(TRACKER), raised.encode())]).await
+        if let Err(error) =
+            self.inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::TRACKER), raised.encode())]).await
         {
             progress.own.not_flushed();
             return Err(error);
@@ -502,9 +499,9 @@ impl LayoutManager {
         } else {
             // Discard checkpoints of completed layouts and of partitions about to be cleared.
             let past = |point: &Checkpoint| point.layout <= chain.live_from() || fresh.contains(&point.partition);
-            let all = load_checkpoints(&**inner.replica.storage(), FINISHED_PREFIX)?
+            let all = load_checkpoints(&**inner.replica.storage(), meta_keys::FINISHED_TRANSFERS)?
                 .into_iter()
-                .chain(load_checkpoints(&**inner.replica.storage(), RESUME_PREFIX)?);
+                .chain(load_checkpoints(&**inner.replica.storage(), meta_keys::TRANSFER_POSITIONS)?);
             all.filter(past).map(|point| point.key).collect()
         };
         inner.replica.delete_meta(obsolete).await?;
@@ -515,7 +512,7 @@ impl LayoutManager {
             prepare_partitions(&inner.replica, snapshot, &chain, &fresh).await?;
         }
         // This also flushes the changes to all those partitions.
-        inner.replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode())]).await?;
+        inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode())]).await?;
         let (version, hash) = (chain.newest().version(), chain.newest().hash());
         if version > before {
             info!(version, members = chain.newest().members().len(), %hash, "adopted a newer layout");
@@ -696,7 +693,7 @@ impl LayoutManager {
         }
         let version = Bytes::copy_from_slice(&layout.to_be_bytes());
         let entry = |(partition, source): &(PartitionId, StoreId)| {
-            (checkpoint_key(FINISHED_PREFIX, *partition, *source), version.clone())
+            (checkpoint_key(meta_keys::FINISHED_TRANSFERS, *partition, *source), version.clone())
         };
         self.inner.replica.persist_meta(pairs.iter().map(entry).collect()).await?;
         self.update_snapshot(|snapshot| {
@@ -770,7 +767,7 @@ impl LayoutManager {
 
     /// Encodes the fence as a metadata key and value.
     pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
-        (Bytes::from_static(SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
+        (Bytes::from_static(meta_keys::SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 }
 

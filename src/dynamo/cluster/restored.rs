@@ -3,15 +3,11 @@
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::layout_manager::{CHAIN, TRACKER};
 use crate::dynamo::peers::SEEN;
 use crate::dynamo::replica::{self, clear_meta};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::ring::restored::RestoredLayouts;
 use crate::protocol::ring::{Member, Tracker};
-
-/// Key prefix of all layout metadata.
-const LAYOUTS: &[u8] = b"layout/";
 
 /// Error from restoring a store from a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -35,11 +31,11 @@ pub fn restore(storage: &dyn Storage, restored: &RestoredLayouts) -> Result<Memb
     let newest = restored.chain.newest();
     let version = newest.version();
     let mut batch = Batch::new();
-    clear_meta(storage, &mut batch, &[LAYOUTS, SEEN])?;
-    batch.put(Keyspace::Meta, Bytes::from_static(CHAIN), restored.chain.encode());
+    clear_meta(storage, &mut batch, &[meta_keys::ALL_LAYOUT, SEEN])?;
+    batch.put(Keyspace::Meta, Bytes::from_static(meta_keys::LAYOUT_CHAIN), restored.chain.encode());
     // There is no older layout to sync from.
     let tracker = Tracker { ack: version, synced: [version].into(), sync_ack: version };
-    batch.put(Keyspace::Meta, Bytes::from_static(TRACKER), tracker.encode());
+    batch.put(Keyspace::Meta, Bytes::from_static(meta_keys::TRACKER), tracker.encode());
     storage.commit(batch, Durability::Os)?;
     replica::restore(storage, me.store, &restored.stores, newest.grid().q())?;
     storage.flush()?;

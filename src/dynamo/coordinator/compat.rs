@@ -4,6 +4,8 @@
 pub use crate::dynamo::coordinator::{
     CoordinatedRead as Found, CoordinatedWrite as Wrote, CoordinatorLimits as Limits, SessionFloor as Floor,
 };
+#[doc(hidden)]
+pub use crate::dynamo::service::DataService;
 
 #[doc(hidden)]
 impl crate::dynamo::coordinator::Coordinator {

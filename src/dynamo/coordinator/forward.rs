@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
-use super::operation::{ClientWrite, CoordinatedRead, CoordinatedWrite, ReadRequirements, WritePlan};
+use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, WritePlan};
 use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
 use super::state::{Coordinator, time_left};
 use super::withdrawal::is_withdrawn;
@@ -161,34 +161,31 @@ impl Coordinator {
     pub(super) async fn forward_write(
         &self,
         located: &ObjectRoute,
-        plan: &ClientWrite,
-        deadline: Mono,
+        write: &QuorumWrite,
     ) -> Result<CoordinatedWrite, Error> {
-        let hosts = self.forwarding_targets(located, plan.w, Some(plan));
-        self.forward_write_to(located, plan, &hosts, deadline, self.no_coordinator_error(located, plan.w, "write"))
-            .await
+        let hosts = self.forwarding_targets(located, write.w, Some(write));
+        self.forward_write_to(located, write, &hosts, self.no_coordinator_error(located, write.w, "write")).await
     }
 
     /// Forwards a write to the first of `hosts` that accepts it. Returns the error `last` if none could be tried.
     pub(super) async fn forward_write_to(
         &self,
         located: &ObjectRoute,
-        plan: &ClientWrite,
+        write: &QuorumWrite,
         hosts: &[StoreId],
-        deadline: Mono,
         mut last: Error,
     ) -> Result<CoordinatedWrite, Error> {
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for &host in hosts {
-            if self.inner.env.clock.now() >= deadline {
+            if self.inner.env.clock.now() >= write.deadline {
                 break;
             }
             self.inner.metrics.quorum.handovers.inc();
-            match self.send_write(host, located, plan, deadline).await {
+            match self.send_write(host, located, write).await {
                 Ok(reply) => match reply.tell {
                     Some(ReplyBody::WriteDone(done)) => {
-                        return decode_write_result(&done, located.generation, plan.return_body);
+                        return decode_write_result(&done, located.generation, write.return_body);
                     }
                     Some(ReplyBody::Failed(failed)) => {
                         let error = error_of(&failed.error);
@@ -225,30 +222,24 @@ impl Coordinator {
         Err(withdrawn.unwrap_or(last))
     }
 
-    async fn send_write(
-        &self,
-        host: StoreId,
-        located: &ObjectRoute,
-        plan: &ClientWrite,
-        deadline: Mono,
-    ) -> Result<Reply, CallError> {
-        let mut budget = time_left(deadline, self.inner.env.clock.now());
-        let (peers, write) = (self.inner.peers.traced(located.trace), forwarded_write_message(located, plan));
-        if let Some(FirstAttempt(Wall(first_attempt_ms))) = plan.first_attempt {
-            let expires_at_ms = plan.payload.expires_at.map(|at| at.0);
-            let retried = RetriedWrite { write: write.clone(), expires_at_ms, first_attempt_ms };
+    async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
+        let mut budget = time_left(write.deadline, self.inner.env.clock.now());
+        let (peers, message) = (self.inner.peers.traced(located.trace), forwarded_write_message(located, write));
+        if let Some(FirstAttempt(Wall(first_attempt_ms))) = write.first_attempt {
+            let expires_at_ms = write.payload.expires_at.map(|at| at.0);
+            let retried = RetriedWrite { write: message.clone(), expires_at_ms, first_attempt_ms };
             match peers.send(host, &retried, budget).await {
                 Ok(reply) => return Ok(reply),
                 Err(ExtensionError::Call(failed)) => return Err(failed),
                 Err(ExtensionError::Refused(why)) => return Ok(Reply::refused(RefusalCode::Unknown, why)),
                 // An older release also ignores the age when a client sends it the retry directly.
-                Err(ExtensionError::Unsupported) => budget = time_left(deadline, self.inner.env.clock.now()),
+                Err(ExtensionError::Unsupported) => budget = time_left(write.deadline, self.inner.env.clock.now()),
             }
         }
-        let Some(Wall(expires_at_ms)) = plan.payload.expires_at else {
-            return peers.call(host, RequestBody::HandedWrite(write), located.version(), budget).await;
+        let Some(Wall(expires_at_ms)) = write.payload.expires_at else {
+            return peers.call(host, RequestBody::HandedWrite(message), located.version(), budget).await;
         };
-        peers.send(host, &ExpiringWrite { write, expires_at_ms }, budget).await.or_else(|error| match error {
+        peers.send(host, &ExpiringWrite { write: message, expires_at_ms }, budget).await.or_else(|error| match error {
             ExtensionError::Call(failed) => Err(failed),
             refused => Ok(Reply::refused(RefusalCode::Unknown, format!("cannot write with expires_at: {refused}"))),
         })

@@ -18,16 +18,16 @@
 
 mod admission;
 mod alarm;
-mod anti_entropy;
 mod compat;
 mod floor;
 pub(crate) mod forward;
+pub(crate) mod forwarded;
 mod get;
 pub(crate) mod hint_replies;
 mod injected_bugs;
 mod join_retry;
 pub(crate) mod late_acks;
-mod list;
+pub(super) mod list;
 mod missing_regions;
 pub(crate) mod object_route;
 mod operation;
@@ -37,20 +37,18 @@ mod put;
 mod ranking;
 mod read_memory;
 mod relay;
-mod relay_buffer;
+pub(super) mod relay_buffer;
 pub(crate) mod replies;
 mod route;
-pub(crate) mod service;
 mod sloppy;
 mod staleness;
-mod state;
+pub(super) mod state;
+pub(super) mod validation;
 pub(crate) mod withdrawal;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};
-pub(crate) use operation::ClientWrite;
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
-pub use service::DataService;
 pub(crate) use state::time_left;
 pub use state::{Coordinator, CoordinatorLimits};
 

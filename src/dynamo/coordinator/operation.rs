@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::{Counted, RepairMode};
-use crate::protocol::causality::{Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector};
+use crate::protocol::causality::{Dot, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Explain, Level, Requirement};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Digest, TraceId, Wall};
+use crate::protocol::types::{Digest, Mono, StoreId, TraceId, Wall};
 
 /// The versions of an object that a client session has already seen.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,15 +113,28 @@ impl WritePlan {
     }
 }
 
-/// A [`WritePlan`] with the options that this released type cannot gain.
+/// A client's write on its way to a quorum.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientWrite {
-    pub(crate) plan: WritePlan,
+pub(super) struct QuorumWrite {
+    pub(super) plan: WritePlan,
     /// Set if the write has an idempotency key, and another attempt may have been applied.
-    pub(crate) first_attempt: Option<FirstAttempt>,
+    pub(super) first_attempt: Option<FirstAttempt>,
+    pub(super) began: Mono,
+    pub(super) deadline: Mono,
+    /// The owner for which this node acts as fallback, if any.
+    pub(super) fallback_for: Option<StoreId>,
+    /// In a second round, the version of the first.
+    pub(super) replaces: Option<Dot>,
 }
 
-impl std::ops::Deref for ClientWrite {
+impl QuorumWrite {
+    /// Creates the first round of a write at an owner.
+    pub(super) const fn new(plan: WritePlan, first_attempt: Option<FirstAttempt>, began: Mono, deadline: Mono) -> Self {
+        Self { plan, first_attempt, began, deadline, fallback_for: None, replaces: None }
+    }
+}
+
+impl std::ops::Deref for QuorumWrite {
     type Target = WritePlan;
 
     fn deref(&self) -> &WritePlan {

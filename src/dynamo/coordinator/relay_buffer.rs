@@ -13,10 +13,10 @@ use crate::protocol::types::{Digest, Mono};
 const MAX_ENTRIES: usize = 16_384;
 const MAX_BYTES: usize = 64 << 20;
 /// Maximum wait for a relay, and the age at which an entry can be dropped.
-pub(super) const MAX_FETCH_WAIT: Duration = Duration::from_secs(1);
+pub(in crate::dynamo) const MAX_FETCH_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct RelayBuffer {
+pub(in crate::dynamo) struct RelayBuffer {
     entries: BTreeMap<Digest, (Mono, Entry)>,
     bytes: usize,
     last_sweep: Mono,
@@ -38,7 +38,7 @@ impl Entry {
 
 impl RelayBuffer {
     /// Makes `record` available to `fetches` owners, including those already waiting.
-    pub(super) fn share(&mut self, now: Mono, digest: Digest, record: &[u8], fetches: usize) {
+    pub(in crate::dynamo) fn share(&mut self, now: Mono, digest: Digest, record: &[u8], fetches: usize) {
         // Copy, so that a small record does not keep a connection's whole read buffer alive.
         let record = Bytes::copy_from_slice(record);
         let fetches_left = match self.remove(digest) {
@@ -57,7 +57,7 @@ impl RelayBuffer {
     }
 
     /// Returns a channel that yields the record once it is here. The caller must limit its wait.
-    pub(super) fn fetch(&mut self, now: Mono, digest: Digest) -> oneshot::Receiver<Bytes> {
+    pub(in crate::dynamo) fn fetch(&mut self, now: Mono, digest: Digest) -> oneshot::Receiver<Bytes> {
         let (sender, receiver) = oneshot::channel();
         match self.remove(digest).unwrap_or(Entry::Awaited(Vec::new())) {
             Entry::Awaited(mut waiters) => {

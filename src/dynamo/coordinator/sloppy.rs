@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{
-    ClientWrite, CoordinatedRead, CoordinatedWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions,
+    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions,
 };
 use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, reply_of_read};
 use super::state::{Coordinator, time_left};
@@ -86,22 +86,20 @@ impl Coordinator {
     pub(super) async fn write_via_fallback(
         &self,
         located: ObjectRoute,
-        plan: &ClientWrite,
+        write: &QuorumWrite,
         mut last: Error,
-        began: Mono,
-        deadline: Mono,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let unreached = last.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(last.code);
-        if !plan.sloppy || last.outcome != Outcome::NotApplied || !unreached {
+        if !write.sloppy || last.outcome != Outcome::NotApplied || !unreached {
             return Err(last);
         }
         let fallbacks = located.fallbacks();
         if fallbacks.stores().any(|store| store == self.inner.me) {
-            match self.choose_hint_target(&located, plan, Some(&last)) {
+            match self.choose_hint_target(&located, write, Some(&last)) {
                 Ok(owner) => {
-                    let (this, plan) = (located.clone(), plan.clone());
-                    match self.coordinate_write(this, plan, Some(owner), began, deadline, guard).await {
+                    let as_fallback = QuorumWrite { fallback_for: Some(owner), ..write.clone() };
+                    match self.coordinate_write(located.clone(), as_fallback, guard).await {
                         // The local hint may be damaged or predate a GC seal. Another fallback may succeed.
                         Err(error) if error.outcome == Outcome::NotApplied && can_retry_elsewhere(error.code) => {
                             last = error
@@ -109,7 +107,7 @@ impl Coordinator {
                         wrote => return wrote,
                     }
                 }
-                Err(error) if plan.is_blind_delete() => return Err(error),
+                Err(error) if write.is_blind_delete() => return Err(error),
                 Err(_) => drop(guard),
             }
         } else {
@@ -119,16 +117,16 @@ impl Coordinator {
         let accepts = |store: &StoreId| {
             *store != self.inner.me
                 && up.can_coordinate_writes(*store)
-                && up.can_be_fallback(*store, plan.adds_value())
-                && located.level_means_same_on(plan.w, *store)
+                && up.can_be_fallback(*store, write.adds_value())
+                && located.level_means_same_on(write.w, *store)
         };
         let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
         let distances = self.inner.peers.distances();
         hosts.sort_by_key(|store| (up.rank(*store), distances.of(*store).tier));
-        if plan.is_blind_delete() && !hosts.is_empty() {
+        if write.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }
-        self.forward_write_to(&located, plan, &hosts, deadline, last).await
+        self.forward_write_to(&located, write, &hosts, last).await
     }
 
     /// Builds the error for a delete without a context on a fallback. `last` is the last owner's error, if any.

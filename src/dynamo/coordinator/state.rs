@@ -48,14 +48,14 @@ impl Default for CoordinatorLimits {
 /// A node's coordinator for reads, writes and key listings. Clones share state.
 #[derive(Clone)]
 pub struct Coordinator {
-    pub(super) inner: Arc<Inner>,
+    pub(in crate::dynamo) inner: Arc<Inner>,
 }
 
-pub(super) struct Inner {
-    pub(super) env: Env,
-    pub(super) replica: Replica,
-    pub(super) peers: Peers,
-    pub(super) layout_manager: LayoutManager,
+pub(in crate::dynamo) struct Inner {
+    pub(in crate::dynamo) env: Env,
+    pub(in crate::dynamo) replica: Replica,
+    pub(in crate::dynamo) peers: Peers,
+    pub(in crate::dynamo) layout_manager: LayoutManager,
     pub(super) routes: ArcSwapOption<Routes>,
     pub(super) me: StoreId,
     pub(super) max_in_flight: AtomicUsize,
@@ -72,7 +72,7 @@ pub(super) struct Inner {
     /// Number of requests that peers have refused because their layouts differed.
     pub(super) layout_mismatches: AtomicU64,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
-    pub(super) relay_buffer: Mutex<RelayBuffer>,
+    pub(in crate::dynamo) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::alarm::Alarm;
 use super::object_route::ObjectRoute;
-use super::operation::{ClientWrite, CoordinatedWrite};
+use super::operation::{CoordinatedWrite, QuorumWrite};
 use super::replies::can_retry_elsewhere;
 use super::state::{Coordinator, time_left};
 use crate::dynamo::peers::Rank;
@@ -125,13 +125,12 @@ pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, dea
 pub(super) async fn forward_to_healthy_owner(
     coordinator: &Coordinator,
     located: &ObjectRoute,
-    plan: &ClientWrite,
-    deadline: Mono,
+    write: &QuorumWrite,
 ) -> Option<Result<CoordinatedWrite, Error>> {
-    let (mut hosts, up) = (coordinator.forwarding_targets(located, plan.w, Some(plan)), coordinator.inner.peers.up());
+    let (mut hosts, up) = (coordinator.forwarding_targets(located, write.w, Some(write)), coordinator.inner.peers.up());
     hosts.retain(|host| up.rank(*host) == Rank::Healthy);
     let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
-    let wrote = coordinator.forward_write_to(located, plan, &hosts, deadline, no_host).await;
+    let wrote = coordinator.forward_write_to(located, write, &hosts, no_host).await;
     let was_refused = |error: &Error| {
         error.outcome == Outcome::NotApplied
             && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))

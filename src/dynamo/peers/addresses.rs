@@ -4,19 +4,15 @@
 //! Bound: one entry per store that has ever moved.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{StorageError, meta_keys};
 use crate::protocol::ring::Member;
 use crate::protocol::types::StoreId;
-
-const PREFIX: &[u8] = b"layout/address/";
-const END: &[u8] = b"layout/address0";
 
 /// The new peer address of each store that has moved.
 #[derive(Clone, Default)]
@@ -37,10 +33,12 @@ pub(super) struct AddressBook {
 impl AddressBook {
     pub(super) fn load(replica: &Replica) -> Result<Self, StorageError> {
         let mut moves = Moves::default();
-        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+        for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::ADDRESSES) {
             let (key, value) = entry?;
             // An unreadable entry is skipped; its member announces the address again.
-            moves.0.extend(StoreId::from_slice(&key[PREFIX.len()..]).zip(String::from_utf8(value.to_vec()).ok()));
+            moves.0.extend(
+                StoreId::from_slice(&key[meta_keys::ADDRESSES.len()..]).zip(String::from_utf8(value.to_vec()).ok()),
+            );
         }
         Ok(Self { moves: ArcSwap::from_pointee(moves), flushing: tokio::sync::Mutex::default() })
     }
@@ -63,7 +61,7 @@ impl AddressBook {
         if from == to || moves.address_of(member) != from {
             return Ok(());
         }
-        let key = Bytes::from([PREFIX, &member.store.as_bytes()[..]].concat());
+        let key = Bytes::from([meta_keys::ADDRESSES, &member.store.as_bytes()[..]].concat());
         replica.persist_meta(vec![(key, Bytes::from(to.to_owned()))]).await?;
         moves.0.insert(member.store, to.to_owned());
         self.moves.store(Arc::new(moves));

@@ -54,8 +54,11 @@ use crate::protocol::types::{Mono, StoreId, TraceId};
 pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;
-pub use observed_stores::{ObservedStores, PREFIX as SEEN, StoreObservation};
+pub use observed_stores::{ObservedStores, StoreObservation};
 pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
+
+/// Metadata key prefix of the records of peer stores.
+pub const SEEN: &[u8] = crate::platform::storage::meta_keys::OBSERVED_STORES;
 
 pub use compat::*;
 

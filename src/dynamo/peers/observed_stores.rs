@@ -7,19 +7,16 @@
 //! Bound: one entry per store that was ever a member. A fleet drops those of removed stores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{StorageError, meta_keys};
 use crate::platform::transport::Hello;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
-/// Metadata key prefix of the records of peer stores.
-pub const PREFIX: &[u8] = b"seen/";
 /// Time after a heartbeat reply during which its process is assumed to be running.
 const ALIVE_WINDOW: Duration = Duration::from_millis(600);
 
@@ -44,16 +41,16 @@ pub struct ObservedStores {
 }
 
 fn key_of(store: StoreId) -> Bytes {
-    [PREFIX, &store.as_bytes()[..]].concat().into()
+    [meta_keys::OBSERVED_STORES, &store.as_bytes()[..]].concat().into()
 }
 
 impl ObservedStores {
     /// Loads the stored observations.
     pub(super) fn load(replica: &Replica) -> Result<Self, StorageError> {
         let mut known = BTreeMap::new();
-        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(b"seen0")) {
+        for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::OBSERVED_STORES) {
             let (key, value) = entry?;
-            let store = StoreId::from_slice(&key[PREFIX.len()..]);
+            let store = StoreId::from_slice(&key[meta_keys::OBSERVED_STORES.len()..]);
             let number = |index: usize| value.get(index..index + 8)?.try_into().ok().map(u64::from_be_bytes);
             if let (Some(store), Some(generation), Some(boot), Some(progress)) =
                 (store, number(0), number(8), number(16))

@@ -22,7 +22,7 @@ use super::identity_check::is_outdated_by;
 use super::{Caller, PeerStatus, Peers, member_of, members_of};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::join::join_all;
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::messages::addresses::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
 use crate::platform::transport::messages::extension::{Extension, name_of};
 use crate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, Request, RequestBody};
@@ -31,8 +31,6 @@ use crate::protocol::ring::Member;
 use crate::protocol::types::StoreId;
 use crate::protocol::types::collect::CollectMap as _;
 
-/// Metadata key of the directory ID of the last run at the member's recorded address.
-const DIRECTORY_ID: &[u8] = b"identity/directory";
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of an announcement, during which the receiver pings the old address and flushes.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,7 +94,7 @@ impl Peers {
             self.member(hello.store).is_some_and(|me| self.address_of(&me) == hello.peer_address);
         match replica.storage().directory_id() {
             Some(id) if is_at_recorded_address && !self.is_original_directory() => {
-                replica.persist_meta(vec![(Bytes::from_static(DIRECTORY_ID), id)]).await
+                replica.persist_meta(vec![(Bytes::from_static(meta_keys::DIRECTORY_ID), id)]).await
             }
             _ => Ok(()),
         }
@@ -105,7 +103,9 @@ impl Peers {
     /// Returns whether the data directory is known to be the one that the member last ran on, and not a copy.
     fn is_original_directory(&self) -> bool {
         let storage = self.inner.replica.storage();
-        storage.directory_id().is_some_and(|id| storage.get(Keyspace::Meta, DIRECTORY_ID).ok().flatten() == Some(id))
+        storage
+            .directory_id()
+            .is_some_and(|id| storage.get(Keyspace::Meta, meta_keys::DIRECTORY_ID).ok().flatten() == Some(id))
     }
 
     fn member(&self, store: StoreId) -> Option<Member> {

@@ -18,13 +18,11 @@ use crate::kv::{Error, ErrorCode};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Copies, CopyFile, Keyspace, StorageError};
+use crate::platform::storage::{Copies, CopyFile, Keyspace, StorageError, meta_keys};
 use crate::platform::transport::messages::backup::{BackupCompleted, SnapshotReadReply, SnapshotReadRequest, WireFile};
 use crate::protocol::snapshot::Manifest;
 use crate::protocol::types::Wall;
 
-/// Metadata key of the last complete backup's start, in Unix seconds.
-const LAST_BACKUP: &[u8] = b"backup/last";
 /// Maximum size of the piece in one peer message, which client requests may wait behind.
 const PIECE_BYTES: u64 = 512 << 10;
 /// Maximum number of reads that a node relays at once.
@@ -44,7 +42,7 @@ pub(crate) struct Backups {
 impl Backups {
     pub(crate) fn start(context: &NodeContext) -> Self {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
-        let stored = replica.storage().get(Keyspace::Meta, LAST_BACKUP).ok().flatten();
+        let stored = replica.storage().get(Keyspace::Meta, meta_keys::LAST_BACKUP).ok().flatten();
         metrics.backups.last.set(stored.and_then(|at| at[..].try_into().ok()).map_or(0, i64::from_be_bytes));
         peers.register(replica.clone(), |replica, _, request| async move { read_local(&replica, request).await });
         peers.register((replica.clone(), Arc::clone(metrics)), |(replica, metrics), _, completed| async move {
@@ -128,7 +126,9 @@ impl Backups {
 async fn remember(replica: &Replica, metrics: &Metrics, completed: &BackupCompleted) {
     let last = completed.began.max(metrics.backups.last.get());
     metrics.backups.last.set(last);
-    if let Err(error) = replica.persist_meta(vec![(LAST_BACKUP.into(), last.to_be_bytes().to_vec().into())]).await {
+    if let Err(error) =
+        replica.persist_meta(vec![(meta_keys::LAST_BACKUP.into(), last.to_be_bytes().to_vec().into())]).await
+    {
         debug!(%error, "cannot store the time of the last backup");
     }
 }

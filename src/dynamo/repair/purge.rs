@@ -10,7 +10,6 @@
 //! a restart continues with what is left of the current one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +23,10 @@ use crate::dynamo::replica::StrandedKeys;
 use crate::dynamo::replica::{PurgeCursor, Replica, ReplicaError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{StorageError, meta_keys};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
 
-const PREFIX: &[u8] = b"purged/";
-const END: &[u8] = b"purged0";
 /// Delay between polls of a running snapshot or move, and initial backoff after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -52,9 +49,9 @@ struct Purger {
 pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) -> Result<(), StorageError> {
     let NodeContext { env, replica, layout_manager, metrics, .. } = context.clone();
     let mut done = BTreeMap::new();
-    for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+    for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::PURGED) {
         let (key, value) = entry?;
-        let bucket = std::str::from_utf8(&key[PREFIX.len()..]).ok().and_then(|name| Bucket::new(name).ok());
+        let bucket = std::str::from_utf8(&key[meta_keys::PURGED.len()..]).ok().and_then(|name| Bucket::new(name).ok());
         let generation = value.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
         let class = value.last_chunk().map(|bytes| u16::from_be_bytes(*bytes));
         // A bucket with a malformed entry is processed again.
@@ -155,7 +152,7 @@ impl Purger {
             while self.replica.next_moving_bucket().is_some() {
                 self.env.clock.sleep(RETRY_DELAY).await;
             }
-            let key = Bytes::from([PREFIX, bucket.as_str().as_bytes()].concat());
+            let key = Bytes::from([meta_keys::PURGED, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
             self.replica.persist_meta(vec![(key, value.into())]).await?;
             if dropped > 0 {

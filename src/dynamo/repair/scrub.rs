@@ -24,11 +24,10 @@ use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::replica::{Leaves, LocalIndexes, Replica, ReplicaError, Scrubbed};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{Keyspace, StorageError, meta_keys};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, Wall};
 
-const REPORT: &[u8] = b"scrub/report";
 /// Delay between polls of a pending recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a failed pass, and maximum wait for recovery.
@@ -137,7 +136,7 @@ impl Scrub {
         let interval = interval.into();
         let description = "Rereads all local data to find corruption and triggers its recovery.";
         let worker = registry.register("scrub", description, Some(rate));
-        let remembered = replica.storage().get(Keyspace::Meta, REPORT)?;
+        let remembered = replica.storage().get(Keyspace::Meta, meta_keys::SCRUB_REPORT)?;
         // Treat a malformed checkpoint as absent.
         let kept: Option<ScrubCheckpoint> = remembered.and_then(|kept| serde_json::from_slice(&kept).ok());
         let ScrubCheckpoint { mut report, ahead } = kept.unwrap_or_default();
@@ -333,7 +332,7 @@ impl Scrub {
     async fn save_checkpoint(&self) -> Result<(), ReplicaError> {
         let kept = ScrubCheckpoint { report: self.report(), ahead: self.inner.ahead.lock().clone() };
         let value = serde_json::to_vec(&kept).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
-        let entry = (Bytes::from_static(REPORT), Bytes::from(value));
+        let entry = (Bytes::from_static(meta_keys::SCRUB_REPORT), Bytes::from(value));
         self.inner.replica.retry_if_overloaded(|| self.inner.replica.persist_meta(vec![entry.clone()])).await
     }
 

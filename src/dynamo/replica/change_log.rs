@@ -23,18 +23,13 @@ use super::place::{bucket_name_of, generation_and_key_of};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::{Buggify, bugs};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::platform::transport::messages::changes::LogPosition;
 use crate::protocol::gc::Epoch;
 use crate::protocol::ring::{FeedId, Layout};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Wall};
 use record::{Record, StoredLog};
-
-/// Metadata key that is present once a salvage has dropped the logs. Its value becomes the time of the next start.
-pub(super) const SALVAGED: &[u8] = b"changes/salvaged";
-/// Metadata prefix, by partition, of the layout version of the newest GC round before this store gained it.
-const MISSED_GC: &[u8] = b"changes/missed-gc/";
 
 /// Bytes by which a log moves on if its end is unreadable. No log is that large.
 const DAMAGE_SKIP: u64 = 1 << 48;
@@ -106,7 +101,7 @@ impl ChangeLogs {
             };
             all.insert(feed, ChangeLog::new(feed, trimmed, head));
         }
-        let missed_gc = super::identity::per_partition(storage, MISSED_GC)?.into_iter().collect();
+        let missed_gc = super::identity::per_partition(storage, meta_keys::MISSED_GC)?.into_iter().collect();
         Ok(Self {
             all: Mutex::new(all),
             origin,
@@ -187,11 +182,13 @@ impl Appended {
 
 /// Returns the position at which logs start. After a salvage it is a trimmed one, which expires all earlier cursors.
 fn load_origin(storage: &dyn Storage, now: Wall) -> Result<LogPosition, StorageError> {
-    let Some(stored) = storage.get(Keyspace::Meta, SALVAGED)? else { return Ok(LogPosition::default()) };
+    let Some(stored) = storage.get(Keyspace::Meta, meta_keys::LOGS_SALVAGED)? else {
+        return Ok(LogPosition::default());
+    };
     let time = stored.first_chunk().map_or(now.0, |time| u64::from_be_bytes(*time));
     if stored.is_empty() {
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, SALVAGED, time.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::LOGS_SALVAGED, time.to_be_bytes().to_vec());
         storage.commit(batch, Durability::Flush)?;
     }
     Ok(LogPosition { offset: 1, time })
@@ -227,7 +224,8 @@ impl Replica {
         if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }
-        let entry = (partition_key(MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
+        let entry =
+            (partition_key(meta_keys::MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
         self.persist_meta(vec![entry]).await?;
         logs.missed_gc.lock().insert(partition, layout);
         Ok(())

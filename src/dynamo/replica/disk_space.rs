@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tracing::{info, warn};
 
 use super::MergeCause;
-use super::pressure::Pressure;
 use super::shard::Shard;
+use super::upkeep::pressure::Pressure;
 use crate::platform::storage::{Space, Storage};
 use crate::protocol::causality::Object;
 use crate::protocol::types::sync::Mutex;

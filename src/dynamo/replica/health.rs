@@ -17,11 +17,10 @@ use tokio::sync::watch;
 use super::disk_space::{DiskSpaceTracker, Reserve};
 use super::identity::partition_key;
 use super::{Replica, ReplicaError};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
 
-const UNSYNCED: &[u8] = b"unsynced/";
 /// Stored flag value of an unsynced partition.
 const FLAG_UNSYNCED: u8 = 1;
 /// Stored flag value of a rolled-back partition, which has also lost its GC promises to other nodes.
@@ -29,7 +28,7 @@ const FLAG_ROLLED_BACK: u8 = 2;
 
 /// Returns the metadata entry that flags a partition as unsynced.
 pub(super) fn unsynced_entry(partition: PartitionId) -> (Vec<u8>, Vec<u8>) {
-    (partition_key(UNSYNCED, partition), vec![FLAG_UNSYNCED])
+    (partition_key(meta_keys::UNSYNCED, partition), vec![FLAG_UNSYNCED])
 }
 
 /// Health of the local store: unsynced partitions, quarantined keys, read-only state and disk space.
@@ -60,11 +59,10 @@ struct HealthProblems {
 impl Health {
     /// Loads the unsynced flags and measures free disk space.
     pub(super) fn open(storage: &dyn Storage, reserve: Reserve) -> Result<Self, StorageError> {
-        use std::ops::Bound::{Excluded, Included};
         let (mut unsynced, mut forgetful) = (BTreeMap::new(), BTreeSet::new());
-        for entry in storage.scan(Keyspace::Meta, Included(UNSYNCED), Excluded(b"unsynced0")) {
+        for entry in meta_keys::scan(storage, meta_keys::UNSYNCED) {
             let (key, value) = entry?;
-            if let Ok(partition) = key[UNSYNCED.len()..].try_into() {
+            if let Ok(partition) = key[meta_keys::UNSYNCED.len()..].try_into() {
                 let partition = PartitionId(u32::from_be_bytes(partition));
                 unsynced.insert(partition, 0);
                 if value.first() == Some(&FLAG_ROLLED_BACK) {
@@ -192,7 +190,7 @@ impl Health {
             }
         });
         for partition in partitions {
-            extra.put(Keyspace::Meta, partition_key(UNSYNCED, *partition), vec![self.flag(*partition)]);
+            extra.put(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, *partition), vec![self.flag(*partition)]);
         }
         storage.commit(extra, Durability::Flush).map(|_| ())
     }
@@ -210,7 +208,7 @@ impl Health {
             return Ok(false);
         }
         let mut batch = Batch::new();
-        batch.delete(Keyspace::Meta, partition_key(UNSYNCED, partition));
+        batch.delete(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, partition));
         storage.flush()?;
         storage.commit(batch, Durability::Flush)?;
         self.change(|problems| {
@@ -224,7 +222,11 @@ impl Health {
     fn resync_progress(&self, storage: &dyn Storage, partition: PartitionId) -> Bytes {
         // A new token is visible before its flag is stored.
         let _marking = self.marking.lock();
-        let flag = storage.get(Keyspace::Meta, &partition_key(UNSYNCED, partition)).ok().flatten().unwrap_or_default();
+        let flag = storage
+            .get(Keyspace::Meta, &partition_key(meta_keys::UNSYNCED, partition))
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         flag.slice(flag.len().min(1)..)
     }
 
@@ -242,7 +244,11 @@ impl Health {
             return Ok(());
         }
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, partition_key(UNSYNCED, partition), [&[self.flag(partition)], progress].concat());
+        batch.put(
+            Keyspace::Meta,
+            partition_key(meta_keys::UNSYNCED, partition),
+            [&[self.flag(partition)], progress].concat(),
+        );
         storage.commit(batch, Durability::Os).map(drop)
     }
 

@@ -17,27 +17,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::{info, warn};
 
-use super::census;
 use super::clock_status::{ClockPair, ClockStatus, Judgement};
 use crate::platform::env::Env;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::clock_verdict::ClockVerdict;
 use crate::protocol::causality::{PreviousRun, StartupDecision, TimestampLease, actor_of};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::{Mutex, RwLock};
 use crate::protocol::types::{ActorId, Incarnation, Mono, NodeId, OwnershipId, PartitionId, Stamp, StoreId, Wall};
-
-pub(super) const NODE: &[u8] = b"identity/node";
-pub(super) const STORE: &[u8] = b"identity/store";
-const GENERATION: &[u8] = b"identity/generation";
-pub(super) const BOOT: &[u8] = b"identity/boot";
-const INCARNATION: &[u8] = b"identity/incarnation";
-pub(super) const CLEAN: &[u8] = b"identity/clean";
-const LEASE: &[u8] = b"identity/lease";
-const PROGRESS: &[u8] = b"identity/progress";
-const HISTORY: &[u8] = b"identity/history";
-const TENURE: &[u8] = b"tenure/";
-const FLOOR: &[u8] = b"floor/";
 
 /// The reason for starting a new incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -180,7 +167,7 @@ impl Identity {
     /// marker before any other write. No version may be assigned before [`Identity::apply_startup_decision`].
     pub fn open(storage: Arc<dyn Storage>, env: &Env) -> Result<Self, StorageError> {
         let meta = |key: &[u8]| storage.get(Keyspace::Meta, key);
-        let known = match (meta(NODE)?, meta(STORE)?) {
+        let known = match (meta(meta_keys::NODE_ID)?, meta(meta_keys::STORE_ID)?) {
             (Some(node), Some(store)) => Some((fixed_bytes(&node)?, fixed_bytes(&store)?)),
             _ => None,
         };
@@ -191,14 +178,19 @@ impl Identity {
             },
         );
         let last_generation =
-            meta(GENERATION)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let last_boot = meta(BOOT)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+            meta(meta_keys::GENERATION)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let last_boot =
+            meta(meta_keys::BOOT_ID)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
         let (generation, boot) = (last_generation + 1, env.entropy.u64());
-        let incarnation = meta(INCARNATION)?.map(|b| fixed_bytes(&b).map(u128::from_be_bytes)).transpose()?;
-        let leased = meta(LEASE)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let opened = Opened { new: known.is_none(), clean: meta(CLEAN)?.is_some() && incarnation.is_some() };
-        let progress = meta(PROGRESS)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let mut history = decode_history(&meta(HISTORY)?.unwrap_or_default());
+        let incarnation =
+            meta(meta_keys::INCARNATION)?.map(|b| fixed_bytes(&b).map(u128::from_be_bytes)).transpose()?;
+        let leased =
+            meta(meta_keys::CLOCK_LEASE)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let opened =
+            Opened { new: known.is_none(), clean: meta(meta_keys::CLEAN_SHUTDOWN)?.is_some() && incarnation.is_some() };
+        let progress =
+            meta(meta_keys::PROGRESS)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let mut history = decode_history(&meta(meta_keys::RUN_HISTORY)?.unwrap_or_default());
         if last_generation > 0 {
             history.insert(last_generation, last_boot);
         }
@@ -206,21 +198,25 @@ impl Identity {
             history.pop_first();
         }
         let mut batch = Batch::new();
-        batch.delete(Keyspace::Meta, CLEAN);
-        batch.put(Keyspace::Meta, NODE, node.as_bytes().to_vec());
-        batch.put(Keyspace::Meta, STORE, store.as_bytes().to_vec());
-        batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
-        batch.put(Keyspace::Meta, BOOT, boot.to_be_bytes().to_vec());
+        batch.delete(Keyspace::Meta, meta_keys::CLEAN_SHUTDOWN);
+        batch.put(Keyspace::Meta, meta_keys::NODE_ID, node.as_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::STORE_ID, store.as_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::GENERATION, generation.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::BOOT_ID, boot.to_be_bytes().to_vec());
         // An earlier release changes the boot ID alone, which shows that the census or the index tallies are outdated.
-        for marker in [census::LAST_RUN, super::secondary::LAST_RUN] {
+        for marker in [meta_keys::CENSUS_RUN, meta_keys::INDEX_TALLIES_RUN] {
             if meta(marker)?.is_some_and(|last| last[..] == last_boot.to_be_bytes()) {
                 batch.put(Keyspace::Meta, marker, boot.to_be_bytes().to_vec());
             }
         }
         let runs = history.iter().flat_map(|(generation, boot)| [*generation, *boot]);
-        batch.put(Keyspace::Meta, HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
-        let tenures = per_partition(&*storage, TENURE)?.into_iter().map(|(p, bits)| (p, OwnershipId(bits))).collect();
-        let floors = per_partition(&*storage, FLOOR)?.into_iter().map(|(p, bits)| (p, Stamp(bits))).collect();
+        batch.put(Keyspace::Meta, meta_keys::RUN_HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
+        let tenures = per_partition(&*storage, meta_keys::OWNERSHIP_IDS)?
+            .into_iter()
+            .map(|(p, bits)| (p, OwnershipId(bits)))
+            .collect();
+        let floors =
+            per_partition(&*storage, meta_keys::GC_WATERMARKS)?.into_iter().map(|(p, bits)| (p, Stamp(bits))).collect();
         storage.commit(batch, Durability::Flush)?;
         Ok(Self {
             node,
@@ -373,7 +369,7 @@ impl Identity {
         let _changing = self.changing.lock();
         let progress = self.progress() + 1;
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, durability)?;
         self.written_progress.store(progress, Ordering::Release);
         Ok(Some(progress))
@@ -417,9 +413,9 @@ impl Identity {
         let _changing = self.changing.lock();
         let incarnation = Incarnation(self.env.entropy.u128());
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, INCARNATION, incarnation.0.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::INCARNATION, incarnation.0.to_be_bytes().to_vec());
         if reason == Renewal::ClockReset {
-            batch.put(Keyspace::Meta, LEASE, 0u64.to_be_bytes().to_vec());
+            batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, 0u64.to_be_bytes().to_vec());
         }
         self.storage.commit(batch, Durability::Flush)?;
         let mut current = self.write();
@@ -450,7 +446,11 @@ impl Identity {
         let tenures: Vec<_> = partitions.iter().map(|at| (*at, OwnershipId(self.env.entropy.u64()))).collect();
         let mut batch = Batch::new();
         for (partition, tenure) in &tenures {
-            batch.put(Keyspace::Meta, partition_key(TENURE, *partition), tenure.0.to_be_bytes().to_vec());
+            batch.put(
+                Keyspace::Meta,
+                partition_key(meta_keys::OWNERSHIP_IDS, *partition),
+                tenure.0.to_be_bytes().to_vec(),
+            );
         }
         self.storage.commit(batch, Durability::Flush)?;
         self.write().set_ownership_ids(tenures);
@@ -482,8 +482,8 @@ impl Identity {
         let generation = self.generation().max(generation.saturating_add(1));
         let progress = self.written_progress.load(Ordering::Acquire).max(progress.saturating_add(1));
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
-        batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::GENERATION, generation.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
         *self.generation.write() = generation;
         self.written_progress.store(progress, Ordering::Release);
@@ -500,7 +500,7 @@ impl Identity {
             return Ok(());
         }
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, CLEAN, vec![1]);
+        batch.put(Keyspace::Meta, meta_keys::CLEAN_SHUTDOWN, vec![1]);
         self.storage.commit(batch, Durability::Flush).map(|_| ())
     }
 
@@ -551,8 +551,12 @@ impl Identity {
     /// deletion.
     pub(super) fn gc_watermark_entry(&self, partition: PartitionId, dropped: Stamp) -> Option<(Bytes, Bytes)> {
         let (_, floor) = self.actor(partition);
-        (dropped > floor)
-            .then(|| (partition_key(FLOOR, partition).into(), Bytes::copy_from_slice(&dropped.0.to_be_bytes())))
+        (dropped > floor).then(|| {
+            (
+                partition_key(meta_keys::GC_WATERMARKS, partition).into(),
+                Bytes::copy_from_slice(&dropped.0.to_be_bytes()),
+            )
+        })
     }
 
     /// Raises the in-memory GC watermark after its entry has been committed.
@@ -575,7 +579,7 @@ impl Identity {
             return Ok(held);
         }
         let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, LEASE, mark.0.to_be_bytes().to_vec());
+        batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, mark.0.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
         let lease = TimestampLease { until: mark };
         self.write().lease = lease;

@@ -4,65 +4,32 @@
 //! on their own threads (inline in simulation). This module enforces I-ACK (no write is acknowledged before it has the
 //! configured durability) and I-MINT (see `identity`), and never reports unreadable data as "not found" (see `health`).
 //!
-//! Ownership is in `cluster`, quorums in `coordinator`, and recovery in `repair`.
+//! `requests` has the steps that clients wait for. `upkeep` and `recovery` have those that the workers in `repair` drive.
+//! Ownership is in `cluster`, and quorums are in `coordinator`.
 
 mod activity;
-mod audit;
-mod bucket_names;
-mod bulk;
-mod census;
 mod change_log;
-mod claim;
-mod class;
-mod client_write;
 mod clock_status;
-mod compare;
 mod compat;
-mod conflict_log;
-#[cfg(feature = "backup")]
-pub(crate) mod copied;
-mod delete;
-mod derived;
 mod disk_space;
 mod error;
-mod expiry;
-mod expiry_holds;
-mod gc;
 mod health;
 mod hints;
 mod identity;
 mod index;
-mod ingest;
-mod isolated_writes;
-mod leaves;
-mod list;
-mod maintenance;
-mod mergeable;
 mod observer;
-mod old_copies;
-mod page;
 mod place;
-mod pressure;
-mod queue_memory;
-mod read;
 mod readers;
-mod recent;
-mod register;
+mod recovery;
 mod replies;
-mod restored;
+mod requests;
 mod runner;
-#[cfg(all(feature = "cli", feature = "rocksdb"))]
-pub(crate) mod salvage;
-mod scan;
-mod scrub;
 mod secondary;
 mod shard;
 mod shared_commit;
-pub(crate) mod snapshot;
-mod stranded;
 #[cfg(test)]
 mod tests;
-mod values;
+mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -75,64 +42,71 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::platform::request::{OpenSpan, RequestContext};
 use crate::protocol::types::sync::Mutex;
 
-pub use audit::{Audit, audit};
-pub(crate) use bulk::Quarantined;
-pub(crate) use census::Size;
-pub(crate) use claim::Claim;
-pub(crate) use client_write::WriteConditions;
-pub use client_write::{ClientWriteRequest, VersionedWrite};
 pub(crate) use clock_status::{ClockPair, Judgement};
-pub(crate) use conflict_log::{ConflictLog, Predecessors};
-pub(crate) use delete::PurgeCursor;
-pub use delete::{BucketFn, DigestPage};
 pub use disk_space::{DiskSpaceTracker, Reserve};
 pub use error::ReplicaError;
-pub(crate) use expiry::expire_early;
-pub use gc::GcCandidates;
 pub use health::Health;
 pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStats, ValueHintRequest};
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
-pub(crate) use ingest::{PageLoader, Pages};
-pub(crate) use isolated_writes::{ISOLATED_AFTER, IsolatedWrites};
-pub(crate) use list::RangeQuery;
-pub use list::{Listing, LocalListEntry, LocalListQuery};
-pub(crate) use mergeable::WriteFailure;
 pub(crate) use observer::{Change, CommitObserver};
-pub(crate) use old_copies::remove_old_copies;
-pub use page::{InvalidInventory, Inventory, PartitionPage};
 pub(crate) use place::bucket_of;
 pub use place::{Place, name_of, range_of};
-pub(crate) use pressure::short_grace;
-pub(crate) use read::{DigestRead, LocalRead};
-pub(crate) use recent::MAX_RECENT_AGE;
-pub(crate) use register::{Phase, Vote};
-pub use restored::{clear_meta, copied_from, restore};
-pub(crate) use scan::end_of_bucket;
-pub use scrub::{Leaves, Scrubbed};
+pub(crate) use recovery::bulk::Quarantined;
+pub(crate) use recovery::ingest::{PageLoader, Pages};
+pub(crate) use recovery::isolated_writes::{ISOLATED_AFTER, IsolatedWrites};
+pub use recovery::page::{InvalidInventory, Inventory, PartitionPage};
+pub(crate) use recovery::recent::MAX_RECENT_AGE;
+pub use recovery::restored::{clear_meta, copied_from, restore};
+pub(crate) use recovery::stranded::StrandedKeys;
+pub(crate) use requests::claim::Claim;
+pub(crate) use requests::client_write::LocalWrite;
+pub use requests::client_write::{ClientWriteRequest, VersionedWrite};
+pub(crate) use requests::conflict_log::{ConflictLog, Predecessors};
+pub(crate) use requests::list::RangeQuery;
+pub use requests::list::{Listing, LocalListEntry, LocalListQuery};
+pub(crate) use requests::mergeable::WriteFailure;
+pub(crate) use requests::read::{DigestRead, LocalRead};
+pub(crate) use requests::register::{Phase, Vote};
 pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub use shard::{MergeCause, MergeRequest};
-pub(crate) use stranded::StrandedKeys;
+pub use upkeep::audit::{Audit, audit};
+pub(crate) use upkeep::census::Size;
+pub(crate) use upkeep::delete::PurgeCursor;
+pub use upkeep::delete::{BucketFn, DigestPage};
+pub(crate) use upkeep::expiry::expire_early;
+pub use upkeep::gc::GcCandidates;
+pub(crate) use upkeep::old_copies::remove_old_copies;
+pub(crate) use upkeep::pressure::short_grace;
+pub(crate) use upkeep::scan::end_of_bucket;
+pub use upkeep::scrub::{Leaves, Scrubbed};
 
 use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
 use activity::Activity;
 use readers::Readers;
+use recovery::{compare, ingest, stranded};
 use replies::ReplySender;
+use requests::{list, queue_memory};
 use runner::{run_inline, run_on_thread};
 use shard::{Op, QUEUE, Shard};
 use shared_commit::SharedCommits;
+use upkeep::{census, class, expiry_holds, gc};
+
+#[cfg(feature = "backup")]
+pub(crate) use recovery::copied;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) use recovery::salvage;
+pub(crate) use recovery::snapshot;
 
 pub use compat::*;
 
 /// Each reader has one disk read in flight.
 const READERS_PER_SHARD: usize = 4;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
-const MACHINE_BOOT: &[u8] = b"replica/machine-boot";
-const DURABILITY: &[u8] = b"replica/durability";
 
 /// Configuration of a [`Replica`].
 #[derive(Clone, Debug)]
@@ -418,20 +392,17 @@ impl Replica {
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
-        self.submit_write_if(request, WriteConditions::default())
+        self.queue_write(LocalWrite { request, replaces: None, first_attempt: None })
     }
 
-    /// Like [`Self::submit_write`], but the write fails unless `conditions` hold.
-    pub(crate) fn submit_write_if(
-        &self,
-        request: ClientWriteRequest,
-        conditions: WriteConditions,
-    ) -> Result<PendingWrite, ReplicaError> {
+    /// Queues a client's write at the shard of its partition.
+    pub(crate) fn queue_write(&self, write: LocalWrite) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
-        let span = self.commit_span(request.flush);
-        let (request, claim) = (Box::new(request), Claim::default());
-        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), conditions, early, done })?;
+        let span = self.commit_span(write.request.flush);
+        let claim = Claim::default();
+        let partition = write.request.place.partition;
+        self.send(partition, Op::ClientWrite { write: Box::new(write), claim: claim.clone(), early, done })?;
         Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
     }
 
@@ -601,14 +572,14 @@ fn check_power_loss(
     options: &ReplicaOptions,
 ) -> Result<(), StorageError> {
     let opened = identity.opened();
-    let unflushed = storage.get(Keyspace::Meta, DURABILITY)?.is_some_and(|last| last[..] == *b"os");
-    let boot = storage.get(Keyspace::Meta, MACHINE_BOOT)?;
+    let unflushed = storage.get(Keyspace::Meta, meta_keys::DURABILITY)?.is_some_and(|last| last[..] == *b"os");
+    let boot = storage.get(Keyspace::Meta, meta_keys::MACHINE_BOOT)?;
     let restarted = boot.is_none_or(|last| last != options.machine_boot.as_bytes());
     let doubtful = !opened.new && !opened.clean && unflushed && restarted;
     let partitions: Vec<PartitionId> = (0..options.partitions).filter(|_| doubtful).map(PartitionId).collect();
     let mut batch = Batch::new();
-    batch.put(Keyspace::Meta, MACHINE_BOOT, options.machine_boot.clone().into_bytes());
+    batch.put(Keyspace::Meta, meta_keys::MACHINE_BOOT, options.machine_boot.clone().into_bytes());
     let durability: &[u8] = if options.durability == Durability::Os { b"os" } else { b"flush" };
-    batch.put(Keyspace::Meta, DURABILITY, durability.to_vec());
+    batch.put(Keyspace::Meta, meta_keys::DURABILITY, durability.to_vec());
     health.mark_unsynced(storage, &partitions, batch)
 }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::activity::Activity;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
-use super::queue_memory::QueueMemory;
+use super::requests::queue_memory::QueueMemory;
 use super::shard::{BATCH, Op, Prepared, Shard};
 use super::shared_commit::Committer;
 use crate::platform::env::rare_paths;

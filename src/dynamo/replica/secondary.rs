@@ -4,7 +4,7 @@
 //! begins, and its state loads before the first write after a restart. `upkeep` builds and removes an index, `expiry` and
 //! `scrub` delete surplus entries, `tally` counts entries, and `query` reads them.
 //!
-//! Both kinds of row are in [`Keyspace::Meta`]: [`STATES`] | index ID has an [`IndexState`] as JSON, and [`INDEX_ENTRIES`] |
+//! Both kinds of row are in [`Keyspace::Meta`]: [`meta_keys::INDEX_STATES`] | index ID has an [`IndexState`] as JSON, and [`meta_keys::INDEX_ENTRIES`] |
 //! index ID | entry is empty.
 
 mod check;
@@ -23,16 +23,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::check::audit_indexes;
-pub(super) use self::tally::LAST_RUN;
-use self::tally::{TALLIES, Tallies, Tally, Totals};
-use super::census::{ExpiryPosition, Size, StoredBucket};
-use super::class::bucket_prefix;
-use super::derived::Changes;
+use self::tally::{Tallies, Tally, Totals};
 use super::place::{bucket_name_of, generation_and_key_of};
-use super::scan::{Span, end_of};
 use super::shard::Shard;
+use super::upkeep::census::{ExpiryPosition, Size, StoredBucket};
+use super::upkeep::class::bucket_prefix;
+use super::upkeep::derived::Changes;
+use super::upkeep::scan::{Span, end_of};
 use super::{Place, Replica, ReplicaError};
-use crate::platform::storage::{Batch, Durability, INDEX_ENTRIES, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::index::{EntryCodec, IndexId, IndexSpec, IndexVersion, MAX_ELEMENTS, Skipped};
 use crate::protocol::ring::grouping::Delimiter;
@@ -40,9 +39,8 @@ use crate::protocol::ring::{Grid, Layout};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 
-const STATES: &[u8] = b"index/";
 /// The bytes of a row before its entry.
-const ROW_PREFIX_LEN: usize = INDEX_ENTRIES.len() + size_of::<IndexId>();
+const ROW_PREFIX_LEN: usize = meta_keys::INDEX_ENTRIES.len() + size_of::<IndexId>();
 /// The estimated number of entries at which a job or batch of a storage thread ends.
 pub(super) const ENTRIES_PER_JOB: usize = 8192;
 
@@ -200,11 +198,11 @@ impl LocalIndex {
     }
 
     fn state_row(&self) -> Vec<u8> {
-        [STATES, &self.id.0.to_be_bytes()].concat()
+        [meta_keys::INDEX_STATES, &self.id.0.to_be_bytes()].concat()
     }
 
     fn row_of(&self, entry: &[u8]) -> Bytes {
-        [INDEX_ENTRIES, &self.id.0.to_be_bytes(), entry].concat().into()
+        [meta_keys::INDEX_ENTRIES, &self.id.0.to_be_bytes(), entry].concat().into()
     }
 
     fn entry_in(row: &Bytes) -> Bytes {
@@ -304,9 +302,11 @@ impl IndexSet {
         if set.0.is_empty() {
             return Ok(set);
         }
-        let is_current = storage.get(Keyspace::Meta, LAST_RUN)?.is_some_and(|last| last[..] == boot.to_be_bytes());
+        let is_current = storage
+            .get(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN)?
+            .is_some_and(|last| last[..] == boot.to_be_bytes());
         if !is_current {
-            let all = (Keyspace::Meta, Bytes::from_static(TALLIES), end_of(TALLIES));
+            let all = (Keyspace::Meta, Bytes::from_static(meta_keys::INDEX_TALLIES), end_of(meta_keys::INDEX_TALLIES));
             storage.commit_with_range_deletes(&[all], mark_tallies_current(boot), Durability::Os)?;
         }
         for index in set.iter() {
@@ -321,7 +321,8 @@ impl IndexSet {
     pub(super) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
         let malformed =
             || StorageError::Corrupt { keyspace: Keyspace::Meta, detail: "an index's state is malformed".into() };
-        let rows = storage.scan(Keyspace::Meta, Included(STATES), Excluded(&end_of(STATES)));
+        let rows =
+            storage.scan(Keyspace::Meta, Included(meta_keys::INDEX_STATES), Excluded(&end_of(meta_keys::INDEX_STATES)));
         rows.map(|row| LocalIndex::decode(&row?.1).ok_or_else(malformed)).collect()
     }
 
@@ -406,7 +407,7 @@ impl IndexSet {
 
 fn mark_tallies_current(boot: u64) -> Batch {
     let mut batch = Batch::new();
-    batch.put(Keyspace::Meta, LAST_RUN, boot.to_be_bytes().to_vec());
+    batch.put(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN, boot.to_be_bytes().to_vec());
     batch
 }
 

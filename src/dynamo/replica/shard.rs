@@ -20,28 +20,28 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::bulk::BulkResult;
-use super::census::{Census, Contribution};
 use super::change_log::{Appended, ChangeLogs};
-use super::class::{Classes, bucket_prefix_of};
-use super::client_write::{ClientWriteRequest, VersionedWrite, WriteConditions};
-use super::conflict_log::ConflictLog;
-use super::derived::Changes;
-use super::gc::GcStates;
 use super::health::Health;
 use super::hints::{HintOp, HintStats, HintWork};
 use super::identity::{Identity, Renewal, WriteBlockReason};
 use super::index::{index_digest, index_entry};
-use super::leaves::{Element, LeafScan};
 use super::observer::{Observers, Reports};
 use super::place::Place;
-use super::recent::RecentWrites;
-use super::register::{Added, Phase, Vote};
+use super::recovery::bulk::BulkResult;
+use super::recovery::recent::RecentWrites;
+use super::recovery::snapshot::Snapshotting;
 use super::replies::ReplySender;
-use super::scan::{ChunkRead, Running};
+use super::requests::client_write::{ClientWriteRequest, LocalWrite, VersionedWrite};
+use super::requests::conflict_log::ConflictLog;
+use super::requests::register::{Added, Phase, Vote};
 use super::secondary::{ENTRIES_PER_JOB, IndexSet, SharedIndexes};
 use super::shared_commit::{CommitRole, Committer};
-use super::snapshot::Snapshotting;
+use super::upkeep::census::{Census, Contribution};
+use super::upkeep::class::{Classes, bucket_prefix_of};
+use super::upkeep::derived::Changes;
+use super::upkeep::gc::GcStates;
+use super::upkeep::leaves::{Element, LeafScan};
+use super::upkeep::scan::{ChunkRead, Running};
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
@@ -131,10 +131,9 @@ pub(super) enum Op {
         outcome: oneshot::Sender<BulkResult>,
         answer: oneshot::Sender<Merged>,
     },
-    Mint {
-        request: Box<ClientWriteRequest>,
+    ClientWrite {
+        write: Box<LocalWrite>,
         claim: Claim,
-        conditions: WriteConditions,
         early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
         done: oneshot::Sender<Merged>,
     },
@@ -166,7 +165,8 @@ impl Op {
         match self {
             Self::Merge { request, .. } => Some(&request.place.stored),
             Self::Vote { request, .. } => Some(&request.place.stored),
-            Self::Mint { request, .. } | Self::AddToRegister { request, .. } => Some(&request.place.stored),
+            Self::ClientWrite { write, .. } => Some(&write.request.place.stored),
+            Self::AddToRegister { request, .. } => Some(&request.place.stored),
             Self::Read { .. }
             | Self::MergeMany { .. }
             | Self::Flush { .. }
@@ -244,7 +244,7 @@ pub(super) struct Shard {
     pub(super) committer: Option<Committer>,
     pub(super) observers: Observers,
     pub(super) change_logs: Arc<ChangeLogs>,
-    pub(super) next_keys: Arc<super::list::NextKeys>,
+    pub(super) next_keys: Arc<super::requests::list::NextKeys>,
     pub(super) indexes: SharedIndexes,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
     pub(super) chunk_reads: Running<ChunkRead>,
@@ -351,11 +351,11 @@ impl Shard {
                     let _ = outcome.send(self.merge_many(&mut loaded, &requests));
                     await_commit(answer.into(), true, false);
                 }
-                Op::Mint { request, claim, conditions, early, done } => {
-                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim, conditions) {
+                Op::ClientWrite { write, claim, early, done } => {
+                    match self.apply_client_write(&mut loaded, &mut hints, &write, &claim) {
                         Ok(coordinated) => {
                             versioned.push((early, Ok(coordinated)));
-                            await_commit(done.into(), true, request.flush);
+                            await_commit(done.into(), true, write.request.flush);
                         }
                         Err(error) => drop(early.send(Err(error))),
                     }
@@ -601,7 +601,7 @@ impl Shard {
         // A failure must not keep the partitions from being marked in memory.
         let rebuilt = self.indexes.load().rebuild(&*self.storage);
         let mut extra = Batch::new();
-        super::delete::set_rollback_flag(&mut extra);
+        super::upkeep::delete::set_rollback_flag(&mut extra);
         self.health.mark_rolled_back(&*self.storage, &all, extra).and(rebuilt)?;
         self.identity.renew(Renewal::RolledBack)
     }

@@ -4,18 +4,14 @@
 //! those owners drop their older entries.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
 
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{StorageError, meta_keys};
 use crate::protocol::types::StoreId;
 
-/// A watermark has the key `cache-missed/STORE`.
-const PREFIX: &[u8] = b"cache-missed/";
-const END: &[u8] = b"cache-missed0";
 /// The lead of a watermark over its write, in microseconds. The writes of that time share one flush.
 const LEAD: u64 = 1_000_000;
 
@@ -30,10 +26,10 @@ pub(super) struct UnconfirmedWrites {
 impl UnconfirmedWrites {
     pub(super) fn load(replica: &Replica) -> Result<Self, StorageError> {
         let mut inherited = BTreeMap::new();
-        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+        for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::MISSED_INVALIDATIONS) {
             let (key, value) = entry?;
             let version = <[u8; 8]>::try_from(&value[..]).ok().map(u64::from_be_bytes);
-            inherited.extend(StoreId::from_slice(&key[PREFIX.len()..]).zip(version));
+            inherited.extend(StoreId::from_slice(&key[meta_keys::MISSED_INVALIDATIONS.len()..]).zip(version));
         }
         Ok(Self { replica: replica.clone(), stored: Mutex::new(inherited.clone()), inherited })
     }
@@ -47,7 +43,10 @@ impl UnconfirmedWrites {
         }
         let watermark = version.saturating_add(LEAD);
         let entry = |owner: &StoreId| {
-            (Bytes::from([PREFIX, &owner.as_bytes()[..]].concat()), Bytes::copy_from_slice(&watermark.to_be_bytes()))
+            (
+                Bytes::from([meta_keys::MISSED_INVALIDATIONS, &owner.as_bytes()[..]].concat()),
+                Bytes::copy_from_slice(&watermark.to_be_bytes()),
+            )
         };
         self.replica.persist_meta(owners.iter().map(entry).collect()).await?;
         stored.extend(owners.into_iter().map(|owner| (owner, watermark)));

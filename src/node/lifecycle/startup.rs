@@ -17,10 +17,11 @@ use crate::dynamo::cluster::{
     BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
     NodeContext, stored_chain,
 };
-use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService, predecessors};
+use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, predecessors};
 use crate::dynamo::peers::{Peers, Services};
 use crate::dynamo::repair::{self, WorkerRegistry};
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
+use crate::dynamo::service::DataService;
 use crate::features::atomic::Proposer;
 use crate::features::cache::Cache;
 use crate::features::collections::Collections;
@@ -178,10 +179,10 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
     let gossip = Arc::new(gossiper.clone());
-    coordinator.serve_relayed_writes();
+    data.serve_relayed_writes();
     coordinator.serve_ranges();
     coordinator.serve_extended_writes();
-    coordinator.serve_merkle_slices();
+    data.serve_merkle_slices();
     predecessors::serve(&coordinator);
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);

@@ -31,7 +31,9 @@ use crate::protocol::types::{Bucket, ObjectId, Trace};
 #[deny(clippy::missing_trait_methods)]
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        self.with_services(move |services| services.requests.get(id, options, OnMiss::Report, |read| read.answer))
+        self.with_services(move |services| {
+            services.requests.dispatch_read(id, options, OnMiss::Report, |read| read.answer)
+        })
     }
 
     fn as_cache(&self) -> Option<&dyn CacheKv> {
@@ -59,7 +61,7 @@ impl Kv for Node {
                     request.add_delay(delay);
                 }
                 request.options.trace = trace;
-                Box::pin(services.requests.write(request))
+                Box::pin(services.requests.write_when_unfenced(request))
             })
         })
     }

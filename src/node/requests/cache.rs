@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::observation::{Metric, Observation};
-use super::store::{PlainWrite, StoreRequests};
+use super::store::StoreRequests;
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
 use crate::features::cache::{CacheBucket, CacheHost, Source};
@@ -13,13 +13,14 @@ use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
 use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
-    check_write, open_floor,
+    WriteRequest, check_write, open_floor,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, bugs};
 use crate::protocol::causality::{BlindWrites, VersionVector};
 use crate::protocol::quorum::Level;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 
 /// The service for cache buckets and the store buckets behind them.
@@ -70,7 +71,7 @@ impl CacheRequests {
     async fn read_stored(&self, id: &ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
         self.node.wait_while_paused().await;
         let mut observation = Observation::of_operation(&self.node, Metric::Read(options.r));
-        let mut result = Box::pin(self.store.read(id, &options)).await;
+        let mut result = Box::pin(self.store.read_and_sign(id, &options)).await;
         observation.end(&mut result, options.explain);
         result
     }
@@ -124,14 +125,14 @@ impl CacheRequests {
     /// Writes to a cache bucket, or to a store bucket that backs one.
     pub(super) async fn write(
         &self,
-        id: &ObjectId,
-        write: PlainWrite,
+        request: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let Some(bucket) = self.node.cache.bucket(&id.bucket) else {
-            return self.write_and_invalidate(id, None, write, rules).await;
+        let Some(bucket) = self.node.cache.bucket(&request.id.bucket) else {
+            return self.write_and_invalidate(request, first_attempt, None, rules).await;
         };
-        let PlainWrite { value, expires_at, options, first_attempt } = write;
+        let WriteRequest { ref id, value, expires_at, options, .. } = request;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
         check_write(value.as_ref(), &options, rules.max_value)?;
         if bucket.backing().is_some() {
@@ -144,8 +145,8 @@ impl CacheRequests {
             // A delete must also remove the siblings that the cache hid, and its context does not cover.
             let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
             let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
-            let write = PlainWrite { value, expires_at, options, first_attempt };
-            return self.write_and_invalidate(&stored, Some(&id.bucket), write, rules).await;
+            let write = WriteRequest { value, expires_at, options, ..WriteRequest::delete(stored) };
+            return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
         }
         reject_durable(options.durable, &id.bucket)?;
         let remaining =
@@ -179,13 +180,13 @@ impl CacheRequests {
 
     async fn write_and_invalidate(
         &self,
-        id: &ObjectId,
+        write: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
         through: Option<&Bucket>,
-        write: PlainWrite,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let guard = self.node.cache.guard_write(id, through, write.options.w, write.options.timeout);
-        let result = self.store.write(id, write, rules).await;
+        let guard = self.node.cache.guard_write(&write.id, through, write.options.w, write.options.timeout);
+        let result = self.store.plan_and_write(write, first_attempt, rules).await;
         match &result {
             Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),

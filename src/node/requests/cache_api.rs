@@ -20,7 +20,7 @@ impl CacheKv for Node {
     }
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        self.with_services(move |services| services.requests.get(id, options, on_miss, |read| read))
+        self.with_services(move |services| services.requests.dispatch_read(id, options, on_miss, |read| read))
     }
 
     fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {

@@ -13,7 +13,7 @@ use super::elements;
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, observe};
 use super::retry;
-use super::store::{PlainWrite, StoreRequests};
+use super::store::StoreRequests;
 use crate::datatypes::atomic::Applied;
 use crate::dynamo::cluster::{HiddenWrite, WriteFences};
 use crate::features::cache::CacheBucket;
@@ -56,7 +56,7 @@ impl Requests {
     }
 
     /// Observes and answers a client's read. `from_cache` converts the result of a cache bucket.
-    pub(crate) fn get<T: Response + From<ReadAnswer>>(
+    pub(crate) fn dispatch_read<T: Response + From<ReadAnswer>>(
         &self,
         id: ObjectId,
         options: ReadOptions,
@@ -102,11 +102,12 @@ impl Requests {
         self.node.wait_while_paused().await;
         match self.catalog.is_linearizable(&id.bucket) {
             true => Box::pin(self.atomic.read(&id, &options)).await.map(T::from),
-            false => self.store.read(&id, &options).await.map(T::from),
+            false => self.store.read_and_sign(&id, &options).await.map(T::from),
         }
     }
 
-    pub(crate) async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
+    /// Answers a client's write. Waits while its bucket is fenced, and repeats it if the bucket was created meanwhile.
+    pub(crate) async fn write_when_unfenced(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.node.peers.clock().now().estimate())?;
         let has_key = request.options.idempotency_key.is_some();
         let first_attempt = has_key.then(|| retry::first_attempt(&self.node, request.retry_age)).flatten();
@@ -128,7 +129,7 @@ impl Requests {
             let unconfigured_in =
                 self.node.layout_manager.newest().filter(|layout| !layout.settings(bucket).is_configured());
             let retry = unconfigured_in.map(|layout| (layout, request.clone()));
-            let result = self.write_by_kind(request, first_attempt).await;
+            let result = self.dispatch_write(request, first_attempt).await;
             let was_refused = result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
             let is_hidden = result.as_ref().is_err_and(HiddenWrite::is_cause_of);
             was_hidden |= is_hidden;
@@ -156,7 +157,8 @@ impl Requests {
         }
     }
 
-    async fn write_by_kind(
+    /// Passes a write to the service for its kind of bucket.
+    async fn dispatch_write(
         &self,
         mut request: WriteRequest,
         first_attempt: Option<FirstAttempt>,
@@ -183,11 +185,10 @@ impl Requests {
             Box::pin(self.atomic.write(request, first_attempt)).await
         } else {
             let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
-            let WriteRequest { id, value, expires_at, options, .. } = request;
-            let write = PlainWrite { value, expires_at, options, first_attempt };
-            match self.node.cache.involves(&id.bucket) {
-                true => Box::pin(self.caches.write(&id, write, rules)).await,
-                false => self.store.write(&id, write, rules).await,
+            if self.node.cache.involves(&request.id.bucket) {
+                Box::pin(self.caches.write(request, first_attempt, rules)).await
+            } else {
+                self.store.plan_and_write(request, first_attempt, rules).await
             }
         };
         result.map_err(|error| if is_first { error.for_delayed_write() } else { error })
@@ -207,7 +208,7 @@ impl FeedHost for Requests {
     }
 
     fn read_key<'a>(&'a self, id: &'a ObjectId, options: &'a ReadOptions) -> BoxFuture<'a, Result<ReadAnswer, Error>> {
-        Box::pin(self.store.read(id, options))
+        Box::pin(self.store.read_and_sign(id, options))
     }
 
     fn assemble<'a>(

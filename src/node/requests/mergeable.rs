@@ -2,7 +2,7 @@
 
 use super::fleet_gate::StoreAccess;
 use super::store::{StoreRequests, decode_floor, with_trace_id};
-use crate::dynamo::coordinator::{ClientWrite, SessionFloor, WritePlan};
+use crate::dynamo::coordinator::{SessionFloor, WritePlan};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
@@ -47,7 +47,7 @@ impl StoreRequests {
             sloppy: options.sloppy || options.w == Level::Any,
             trace: options.trace.map(|trace| trace.id),
         };
-        let write = |plan| self.node.coordinator.write(id, ClientWrite { plan, first_attempt });
+        let write = |plan| self.node.coordinator.admit_write(id, plan, first_attempt);
         let wrote = match context.filter(|_| command.update.uses_context()) {
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
             None if !command.update.uses_context() => write(plan).await,

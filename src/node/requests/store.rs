@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::fleet_gate::StoreAccess;
-use crate::dynamo::coordinator::{ClientWrite, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::kv::admin::BucketRules;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
-    check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest, check_write,
+    expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -16,15 +16,7 @@ use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{ObjectId, Trace, Wall};
-
-/// A put or delete without a condition.
-pub(super) struct PlainWrite {
-    pub(super) value: Option<Value>,
-    pub(super) expires_at: Option<Wall>,
-    pub(super) options: WriteOptions,
-    pub(super) first_attempt: Option<FirstAttempt>,
-}
+use crate::protocol::types::{ObjectId, Trace};
 
 /// The service for buckets of siblings, last writes and mergeable values.
 pub(super) struct StoreRequests {
@@ -38,7 +30,8 @@ impl StoreRequests {
         Self { node: Arc::clone(node), catalog: catalog.clone(), staleness_sampler: Sampler::default() }
     }
 
-    pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+    /// Has the coordinator read an object, hides its expired values, and signs its context.
+    pub(super) async fn read_and_sign(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
         let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
@@ -66,15 +59,17 @@ impl StoreRequests {
         })
     }
 
-    pub(super) async fn write(
+    /// Turns a put or delete into a plan, has the coordinator write it, and signs the new context.
+    pub(super) async fn plan_and_write(
         &self,
-        id: &ObjectId,
-        PlainWrite { value, expires_at, options, first_attempt }: PlainWrite,
+        request: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
+        let WriteRequest { ref id, value, expires_at, ref options, .. } = request;
         let keys = self.node.ensure_serving()?;
-        check_write(value.as_ref(), &options, rules.max_value)?;
-        let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
+        check_write(value.as_ref(), options, rules.max_value)?;
+        let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let (context_generation, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);
@@ -104,7 +99,7 @@ impl StoreRequests {
             sloppy: options.sloppy || options.w == Level::Any,
             trace: trace.map(|trace| trace.id),
         };
-        let mut wrote = self.node.coordinator.write(id, ClientWrite { plan, first_attempt }).await?;
+        let mut wrote = self.node.coordinator.admit_write(id, plan, first_attempt).await?;
         admitted.confirm()?;
         wrote.explain = with_trace_id(trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))

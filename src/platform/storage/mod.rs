@@ -21,6 +21,7 @@ pub mod directories;
 pub(crate) mod flush_delay;
 mod maintenance;
 pub mod memory;
+pub(crate) mod meta_keys;
 pub mod records;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
@@ -32,11 +33,6 @@ pub use maintenance::{CompactionPlan, TableFile, Urgency};
 pub use maintenance::{CompactionStep, Maintenance, Usage};
 
 pub use compat::*;
-
-/// Prefix of the change logs in [`Keyspace::Meta`]. It sorts after the node state, which is small and must be readable.
-pub(crate) const CHANGE_LOGS: &[u8] = b"~changes/";
-/// Prefix of the entries of secondary indexes, which also sort after the node state. A scan of them may see later commits.
-pub(crate) const INDEX_ENTRIES: &[u8] = b"~index/";
 
 /// One of the store's ordered maps (a column family in RocksDB).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::fleet::{FleetState, LossMark, LossScope, scope::Partitions};
+use super::changes::fleet::scope::Partitions;
+use super::changes::fleet::{FleetState, LossMark, LossScope};
 use super::layout::{MEMBERS_MAX, TEXT_MAX};
 use super::trailer::Trailer;
 use super::{

@@ -3,13 +3,13 @@
 #[doc(hidden)]
 pub use crate::protocol::ring::ChainView as View;
 #[doc(hidden)]
-pub use crate::protocol::ring::bootstrap as founding;
+pub use crate::protocol::ring::changes::bootstrap as founding;
 #[doc(hidden)]
-pub use crate::protocol::ring::validation as judge;
+pub use crate::protocol::ring::changes::validation as judge;
 
 pub(super) mod auto_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::auto::{
+    pub use crate::protocol::ring::changes::auto::{
         AutoChangeInputs as Seen, AutoChangeReason as Why, JoinDeclined as Declined, idle_members as idle,
         next_auto_change as wish,
     };
@@ -17,12 +17,12 @@ pub(super) mod auto_aliases {
 
 pub(super) mod buckets_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::buckets::BucketLayoutSpec as Wanted;
+    pub use crate::protocol::ring::settings::buckets::BucketLayoutSpec as Wanted;
 }
 
 pub(super) mod change_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::change::{
+    pub use crate::protocol::ring::changes::change::{
         SuccessorError as NotNow, SuccessorKind as Kind, check_buckets_keep_owners as keeps_owners,
         classify_successor as judge_successor, repeat_newest as same_again,
     };
@@ -30,7 +30,7 @@ pub(super) mod change_aliases {
 
 pub(super) mod bootstrap_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::bootstrap::{
+    pub use crate::protocol::ring::changes::bootstrap::{
         Bootstrap as Founding, BootstrapParams as Terms, BootstrapStep as Step, DirectoryContents as Directory,
         ProbeAnswer as Tell, ProbeResult as Heard, bootstrapped_by_mistake as founded_aside,
         single_node_warning as lonely,
@@ -39,14 +39,14 @@ pub(super) mod bootstrap_aliases {
 
 pub(super) mod validation_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::validation::{
+    pub use crate::protocol::ring::changes::validation::{
         LayoutRejection as Refusal, LayoutRejectionReason as Unfit, RequestLayouts as Named,
     };
 }
 
 pub(super) mod live_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::live::{
+    pub use crate::protocol::ring::changes::live::{
         ChainView as View, LayoutReplicaSet as LayoutHolders, PendingStep as Awaited, RegionReplicaSet as HoldersIn,
         replicas_of as holders,
     };
@@ -54,9 +54,9 @@ pub(super) mod live_aliases {
 
 pub(super) mod operations_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::operations::progress as follow;
+    pub use crate::protocol::ring::changes::operations::progress as follow;
     #[doc(hidden)]
-    pub use crate::protocol::ring::operations::{
+    pub use crate::protocol::ring::changes::operations::{
         MemberTransition as Change, PartitionMoves as Moved, PlanError as Refused, PlanImpact as Report,
         PlanInputs as Facts, data_loss_of_successor as loses,
     };
@@ -64,34 +64,34 @@ pub(super) mod operations_aliases {
 
 pub(super) mod operations_progress_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::operations::progress::LayoutChangeStage as Stage;
+    pub use crate::protocol::ring::changes::operations::progress::LayoutChangeStage as Stage;
 }
 
 pub(super) mod planner_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::planner::initial_layout as found;
+    pub use crate::protocol::ring::planning::planner::initial_layout as found;
 }
 
 pub(super) mod report_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::report::PlacementStatsAtN as FiguresAtN;
+    pub use crate::protocol::ring::planning::report::PlacementStatsAtN as FiguresAtN;
 }
 
 pub(super) mod restored_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::restored::{AddressOverrides as Moved, RestoredLayouts as Restored};
+    pub use crate::protocol::ring::changes::restored::{AddressOverrides as Moved, RestoredLayouts as Restored};
 }
 
 pub(super) mod risk_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::risk::{
+    pub use crate::protocol::ring::changes::risk::{
         ReplicaShortfall as Short, data_loss_risks as may_lose, unavailable_partitions as too_thin,
     };
 }
 
 pub(super) mod sync_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::sync::{
+    pub use crate::protocol::ring::changes::sync::{
         FinishedTransfers as Merged, PendingTransfer as Gain, must_clear_partition as starts_afresh,
         must_resync as merges_anew,
     };
@@ -99,7 +99,7 @@ pub(super) mod sync_aliases {
 
 pub(super) mod trackers_aliases {
     #[doc(hidden)]
-    pub use crate::protocol::ring::trackers::TrackerUpdate as HeardTracker;
+    pub use crate::protocol::ring::changes::trackers::TrackerUpdate as HeardTracker;
 }
 
 #[doc(hidden)]
@@ -153,7 +153,7 @@ impl crate::protocol::ring::Trackers {
         live_from: u64,
         store: crate::protocol::types::StoreId,
         tracker: &crate::protocol::ring::Tracker,
-    ) -> crate::protocol::ring::trackers::TrackerUpdate {
+    ) -> crate::protocol::ring::changes::trackers::TrackerUpdate {
         self.merge_received(me, live_from, store, tracker)
     }
 }
@@ -162,48 +162,48 @@ impl crate::protocol::ring::Trackers {
 impl crate::protocol::ring::ChainView<'_> {
     pub fn judge_write(
         &self,
-        named: crate::protocol::ring::validation::RequestLayouts<'_>,
+        named: crate::protocol::ring::changes::validation::RequestLayouts<'_>,
         partition: crate::protocol::types::PartitionId,
         bucket: Option<&crate::Bucket>,
-    ) -> Result<Vec<u64>, crate::protocol::ring::validation::LayoutRejection> {
+    ) -> Result<Vec<u64>, crate::protocol::ring::changes::validation::LayoutRejection> {
         self.validate_write(named, partition, bucket)
     }
     pub fn judge_hint(
         &self,
-        named: crate::protocol::ring::validation::RequestLayouts<'_>,
+        named: crate::protocol::ring::changes::validation::RequestLayouts<'_>,
         partition: crate::protocol::types::PartitionId,
         bucket: Option<&crate::Bucket>,
         owner: crate::protocol::types::StoreId,
-    ) -> Result<Vec<u64>, crate::protocol::ring::validation::LayoutRejection> {
+    ) -> Result<Vec<u64>, crate::protocol::ring::changes::validation::LayoutRejection> {
         self.validate_hint(named, partition, bucket, owner)
     }
     pub fn judge_read(
         &self,
-        named: crate::protocol::ring::validation::RequestLayouts<'_>,
-        merged: &crate::protocol::ring::sync::FinishedTransfers,
+        named: crate::protocol::ring::changes::validation::RequestLayouts<'_>,
+        merged: &crate::protocol::ring::changes::sync::FinishedTransfers,
         partition: crate::protocol::types::PartitionId,
         bucket: Option<&crate::Bucket>,
-    ) -> Result<u64, crate::protocol::ring::validation::LayoutRejection> {
+    ) -> Result<u64, crate::protocol::ring::changes::validation::LayoutRejection> {
         self.validate_read(named, merged, partition, bucket)
     }
-    pub fn behind(&self) -> crate::protocol::ring::validation::LayoutRejection {
+    pub fn behind(&self) -> crate::protocol::ring::changes::validation::LayoutRejection {
         self.reject_outdated()
     }
     pub fn to_merge(
         &self,
-        merged: &crate::protocol::ring::sync::FinishedTransfers,
-    ) -> Vec<crate::protocol::ring::sync::PendingTransfer> {
+        merged: &crate::protocol::ring::changes::sync::FinishedTransfers,
+    ) -> Vec<crate::protocol::ring::changes::sync::PendingTransfer> {
         self.pending_transfers(merged)
     }
     pub fn may_claim(
         &self,
-        merged: &crate::protocol::ring::sync::FinishedTransfers,
+        merged: &crate::protocol::ring::changes::sync::FinishedTransfers,
     ) -> std::collections::BTreeSet<u64> {
         self.newly_synced_versions(merged)
     }
     pub fn holds(
         &self,
-        merged: &crate::protocol::ring::sync::FinishedTransfers,
+        merged: &crate::protocol::ring::changes::sync::FinishedTransfers,
         version: u64,
         partition: crate::protocol::types::PartitionId,
         bucket: Option<&crate::Bucket>,
@@ -214,35 +214,37 @@ impl crate::protocol::ring::ChainView<'_> {
 
 #[doc(hidden)]
 impl<'a> crate::protocol::ring::ChainView<'a> {
-    pub fn waits_for(&self) -> Vec<(crate::protocol::types::StoreId, crate::protocol::ring::live::PendingStep)> {
+    pub fn waits_for(
+        &self,
+    ) -> Vec<(crate::protocol::types::StoreId, crate::protocol::ring::changes::live::PendingStep)> {
         self.pending_steps()
     }
     pub fn written_to(
         &self,
         partition: crate::protocol::types::PartitionId,
         bucket: Option<&crate::Bucket>,
-    ) -> Vec<crate::protocol::ring::live::LayoutReplicaSet<'a>> {
+    ) -> Vec<crate::protocol::ring::changes::live::LayoutReplicaSet<'a>> {
         self.write_replica_sets(partition, bucket)
     }
 }
 
 #[doc(hidden)]
-impl crate::protocol::ring::bootstrap::Bootstrap {
+impl crate::protocol::ring::changes::bootstrap::Bootstrap {
     pub fn on_heard(
         &mut self,
         round: u64,
         seed: &str,
-        heard: crate::protocol::ring::bootstrap::ProbeResult,
-    ) -> crate::protocol::ring::bootstrap::BootstrapStep {
+        heard: crate::protocol::ring::changes::bootstrap::ProbeResult,
+    ) -> crate::protocol::ring::changes::bootstrap::BootstrapStep {
         self.on_probe_result(round, seed, heard)
     }
-    pub fn on_asked(&mut self, asker: &str) -> crate::protocol::ring::bootstrap::ProbeAnswer {
+    pub fn on_asked(&mut self, asker: &str) -> crate::protocol::ring::changes::bootstrap::ProbeAnswer {
         self.on_probe(asker)
     }
 }
 
 #[doc(hidden)]
-impl crate::protocol::ring::trackers::OwnTracker {
+impl crate::protocol::ring::changes::trackers::OwnTracker {
     pub const fn told(&self) -> &crate::protocol::ring::Tracker {
         self.durable()
     }

@@ -87,7 +87,7 @@ impl Chain {
         let mut fallbacks = newest.fallbacks_among(region, partition, n, stays);
         if !newest.members().iter().all(|member| stays(member.store)) {
             // Tombstone GC looks for hints only on the fallbacks of single layouts.
-            let holders = super::holders::holders(self.live(), partition);
+            let holders = super::changes::holders::holders(self.live(), partition);
             fallbacks.retain(|index| holders.contains(&newest.member(*index).store));
         }
         fallbacks

@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 
-use super::fleet::{FleetState, LossScope};
-use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release, change};
+use super::changes::change;
+use super::changes::fleet::{FleetState, LossScope};
+use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release};
 use crate::protocol::index::IndexVersion;
 use crate::protocol::types::StoreId;
 

@@ -1,18 +1,16 @@
 //! The parts of object requests that are specific to cache buckets: status headers and load leases.
 
-use futures_util::TryFutureExt;
 use http::{HeaderMap, HeaderName, header};
 
 use super::api::Api;
 use super::headers::{CACHE_STATUS, Headers};
 use super::params::header_text;
 use super::problem::Problem;
-use crate::kv::cache::{CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
+use crate::kv::cache::{CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{LEASE, ROLE, status_text};
-use crate::kv::{Lifetime, ReadAnswer, ReadOptions, Value};
+use crate::kv::{Lifetime, Value};
 use crate::protocol::types::{Bucket, ObjectId};
 use crate::server::listener::limits::RequestLimits;
-use crate::server::listener::response_budget::Reservation;
 
 fn bad_lease() -> Problem {
     Problem::bad_parameter(
@@ -34,34 +32,13 @@ pub(super) fn read_limits(api: &Api, bucket: &Bucket) -> RequestLimits {
     api.limits.get().for_read(&*api.node, bucket)
 }
 
-/// Reads an object and reserves the `size` of its response.
-pub(super) async fn read<'a>(
-    api: &'a Api,
-    id: &ObjectId,
-    options: &ReadOptions,
-    request: &HeaderMap,
-    size: impl Fn(&ReadAnswer) -> usize,
-) -> Result<(CacheRead, Reservation<'a>), Problem> {
-    let on_miss = match header_text(request, LEASE)? {
-        None => OnMiss::Report,
-        Some("acquire") => OnMiss::Lease,
-        Some(_) => return Err(bad_lease()),
-    };
-    let read = |timeout| {
-        let (id, options) = (id.clone(), ReadOptions { timeout, ..options.clone() });
-        match api.kv.as_cache() {
-            Some(cache) => cache.read_or(id, options, on_miss),
-            None => Box::pin(api.kv.get(id, options).map_ok(CacheRead::from)),
-        }
-    };
-    // A granted lease must reach its holder. If the stale value beside it does not fit, the lease is sent alone.
-    let size_without_lease = |read: &CacheRead| if read.lease.is_some() { 0 } else { size(&read.answer) };
-    let (mut read, mut reservation) =
-        api.responses.load(0, options.timeout, read, size_without_lease).await.map_err(Problem::of_read)?;
-    if read.lease.is_some() && reservation.grow_to(size(&read.answer)).is_err() {
-        (read.answer.siblings, read.answer.etag) = (Vec::new(), None);
+/// Returns whether a read asks for a lease if a cache lacks the key.
+pub(super) fn on_miss(request: &HeaderMap) -> Result<OnMiss, Problem> {
+    match header_text(request, LEASE)? {
+        None => Ok(OnMiss::Report),
+        Some("acquire") => Ok(OnMiss::Lease),
+        Some(_) => Err(bad_lease()),
     }
-    Ok((read, reservation))
 }
 
 /// Adds the headers of a read from a cache bucket, which has a `status`.

@@ -30,7 +30,7 @@ pub(super) use self::assignment::RecentAssignments;
 use self::calls::{CallLimit, FAILOVER_TIME, ListCall, ListReply};
 pub(crate) use self::group::{GroupPage, GroupRead};
 pub(crate) use self::query::IndexRead;
-pub(super) use self::serve::ScanOptions;
+pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
 use super::route::Routes;
 use super::state::{Coordinator, Inner, time_left};

@@ -19,7 +19,7 @@ use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
 
 /// The options of a listing that the released [`List`] message lacks.
 #[derive(Clone, Default)]
-pub(in crate::dynamo::coordinator) struct ScanOptions {
+pub(in crate::dynamo) struct ScanOptions {
     pub(super) range: ListRange,
     pub(super) savings: ListSavings,
     pub(super) index: Option<IndexId>,
@@ -31,7 +31,7 @@ impl Coordinator {
         self.inner.peers.register(self.clone(), serve_range);
     }
 
-    pub(in crate::dynamo::coordinator) async fn serve_list(
+    pub(in crate::dynamo) async fn serve_list(
         &self,
         snapshot: &LayoutSnapshot,
         named: RequestLayouts<'_>,

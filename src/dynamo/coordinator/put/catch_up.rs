@@ -2,7 +2,7 @@
 //! fails. A retry and the restart of an expired key do not, unless they are sloppy.
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::ClientWrite;
+use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::dynamo::replica::{MergeCause, MergeRequest};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
@@ -23,31 +23,27 @@ enum LocalCopy {
 
 impl Coordinator {
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a counter, set or map.
-    pub(super) async fn catch_up(
-        &self,
-        located: &ObjectRoute,
-        plan: &ClientWrite,
-        deadline: Mono,
-    ) -> Result<(), Error> {
+    pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<(), Error> {
         let needs_expiry =
             located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
         // A copy that looks live may have missed a `ttl` that has already passed.
         let is_missing = needs_expiry
             && (self.inner.peers.has_incoming_hints() || self.local_copy(located).await != LocalCopy::Live);
-        if !is_missing && plan.request.is_none() {
+        if !is_missing && write.request.is_none() {
             return Ok(());
         }
-        let fetched = self.fetch_other_copies(located, self.deduplication_read_level(located, plan.w), deadline).await;
+        let fetched =
+            self.fetch_other_copies(located, self.deduplication_read_level(located, write.w), write.deadline).await;
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
         if restarts_key {
             let owners = u8::try_from(located.stores().count()).unwrap_or(u8::MAX);
             if let Some(r) = (2..=owners).rev().map(Level::Count).find(|r| self.can_read_at(located, *r)) {
                 // Some owners may be slow, and the write's level does not need them.
-                let _ = self.fetch_other_copies(located, r, deadline).await;
+                let _ = self.fetch_other_copies(located, r, write.deadline).await;
             }
         }
-        let needs_read = (restarts_key || plan.first_attempt.is_some()) && !plan.sloppy;
+        let needs_read = (restarts_key || write.first_attempt.is_some()) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
             return Ok(());
         }

@@ -18,40 +18,38 @@ use tokio::sync::oneshot;
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::object_route::ObjectRoute;
-use super::operation::{ClientWrite, CoordinatedWrite, WritePlan};
+use super::operation::{CoordinatedWrite, QuorumWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::cluster::{Fenced, HiddenWrite, WriteFences};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError, WriteConditions};
+use crate::dynamo::replica::{Claim, ClientWriteRequest, LocalWrite, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Mono, ObjectId, StoreId, Wall};
-
-/// The part that this node plays for one version of a write.
-#[derive(Clone, Copy)]
-struct Round {
-    /// The owner for which this node acts as fallback, if any.
-    fallback_for: Option<StoreId>,
-    /// In a second round, the version of the first.
-    replaces: Option<causality::Dot>,
-}
+use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::types::{Mono, ObjectId, Wall};
 
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
     pub async fn put(&self, id: &ObjectId, plan: WritePlan) -> Result<CoordinatedWrite, Error> {
-        self.write(id, ClientWrite { plan, first_attempt: None }).await
+        self.admit_write(id, plan, None).await
     }
 
-    /// Like [`Coordinator::put`], for a write that may be a retry.
-    pub(crate) async fn write(&self, id: &ObjectId, mut write: ClientWrite) -> Result<CoordinatedWrite, Error> {
+    /// Waits for a permit, and routes the write until it is answered or can no longer be retried.
+    pub(crate) async fn admit_write(
+        &self,
+        id: &ObjectId,
+        plan: WritePlan,
+        first_attempt: Option<FirstAttempt>,
+    ) -> Result<CoordinatedWrite, Error> {
         let admitted = Arc::new(self.admit()?);
         let began = self.inner.env.clock.now();
-        let deadline = began + write.timeout;
+        let deadline = began + plan.timeout;
+        let mut write = QuorumWrite::new(plan, first_attempt, began, deadline);
         // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
         let timeout = if write.request.is_some() { write.timeout / 2 } else { write.timeout / 4 * 3 };
         let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
@@ -65,7 +63,7 @@ impl Coordinator {
                 // The bucket was emptied after the context was issued, so the context covers nothing in it.
                 write.plan.supersedes = Supersedes::Covered(VersionVector::new());
             }
-            let wrote = self.route_write(id, located, &write, began, deadline, (Arc::clone(&admitted), guard)).await;
+            let wrote = self.route_write(id, located, &write, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
             // Boxed to keep the future small for writes that succeed.
             if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
@@ -92,51 +90,50 @@ impl Coordinator {
         withdrawal::wait_for_retry(self, error, deadline).await
     }
 
+    /// Coordinates a write here if this node is a fit owner, and otherwise forwards it.
     async fn route_write(
         &self,
         id: &ObjectId,
         located: ObjectRoute,
-        plan: &ClientWrite,
-        began: Mono,
-        deadline: Mono,
+        write: &QuorumWrite,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
-        self.check_write(&located, plan)?;
-        self.check_generation_known(&located, "floor", plan.floor.as_ref().map(|floor| floor.generation))?;
+        self.check_write(&located, write)?;
+        self.check_generation_known(&located, "floor", write.floor.as_ref().map(|floor| floor.generation))?;
         // A write to an emptied generation would be dropped with it, even if acknowledged (I-ACK).
-        self.check_generation_known(&located, "context", plan.shown_under)?;
-        let whole = !self.inner.replica.health().is_quarantined(&located.place.stored);
-        let accepts = whole
-            && self.accepts_write(self.inner.me, plan.adds_value())
-            && !self.should_forward_blind_delete(&located, plan);
-        let mints =
+        self.check_generation_known(&located, "context", write.shown_under)?;
+        let is_intact = !self.inner.replica.health().is_quarantined(&located.place.stored);
+        let accepts = is_intact
+            && self.accepts_write(self.inner.me, write.adds_value())
+            && !self.should_forward_blind_delete(&located, write);
+        let can_coordinate =
             accepts && self.is_synced_owner(&located) && self.inner.replica.identity().write_block_reason().is_none();
-        if mints && !self.should_force_forward(&located) {
+        if can_coordinate && !self.should_force_forward(&located) {
             if self.inner.peers.up().rank(self.inner.me) == Rank::Degraded
-                && let Some(wrote) = Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await
+                && let Some(wrote) = Box::pin(forward_to_healthy_owner(self, &located, write)).await
             {
                 return wrote;
             }
             let generation = located.generation;
-            let wrote = self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await;
+            let wrote = self.coordinate_write(located, write.clone(), guard).await;
             if !wrote.as_ref().is_err_and(|error| is_withdrawn(error) || error.code == ErrorCode::ClockDrift) {
                 return wrote;
             }
-            let located = self.locate(id)?.with_trace(plan.trace);
+            let located = self.locate(id)?.with_trace(write.trace);
             // The bucket may have been emptied, which the caller's retry takes into account.
             if located.generation != generation {
                 return wrote;
             }
-            Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await.unwrap_or(wrote)
-        } else if plan.sloppy {
-            let last = match Box::pin(self.forward_write(&located, plan, deadline)).await {
+            Box::pin(forward_to_healthy_owner(self, &located, write)).await.unwrap_or(wrote)
+        } else if write.sloppy {
+            let last = match Box::pin(self.forward_write(&located, write)).await {
                 Err(last) => last,
                 wrote => return wrote,
             };
-            Box::pin(self.write_via_fallback(located, plan, last, began, deadline, guard)).await
+            Box::pin(self.write_via_fallback(located, write, last, guard)).await
         } else {
             drop(guard);
-            Box::pin(self.forward_write(&located, plan, deadline)).await
+            Box::pin(self.forward_write(&located, write)).await
         }
     }
 
@@ -177,19 +174,15 @@ impl Coordinator {
         }
     }
 
-    /// Coordinates a write as an owner, or as a fallback for the owner `fallback_for`. The write must have passed
+    /// Coordinates a write as an owner, or as a fallback. The write must have passed
     /// [`Coordinator::check_write`].
     pub(super) async fn coordinate_write(
         &self,
         located: ObjectRoute,
-        plan: ClientWrite,
-        fallback_for: Option<StoreId>,
-        began: Mono,
-        deadline: Mono,
+        write: QuorumWrite,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
-        let Acknowledged { wrote, unseen } =
-            self.write_version(located, plan, Round { fallback_for, replaces: None }, began, deadline, guard).await?;
+        let Acknowledged { wrote, unseen } = self.version_and_replicate(located, write, guard).await?;
         match unseen {
             None => Ok(wrote),
             Some(unseen) => Box::pin(unseen.replace(wrote)).await,
@@ -197,25 +190,23 @@ impl Coordinator {
     }
 
     /// Assigns one version to a write, and waits for its quorum.
-    async fn write_version(
+    async fn version_and_replicate(
         &self,
         located: ObjectRoute,
-        plan: ClientWrite,
-        Round { fallback_for, replaces }: Round,
-        began: Mono,
-        deadline: Mono,
+        write: QuorumWrite,
         guard: impl Send + 'static,
     ) -> Result<Acknowledged, Error> {
-        let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
+        let QuorumWrite { began, deadline, fallback_for, replaces, first_attempt, .. } = write;
+        let withdrawal = Withdrawal { coordinator: self, located: &located, level: write.w };
         withdrawal.check()?;
-        if plan.sets_expiry() || located.kind().data_type().is_some() {
+        if write.sets_expiry() || located.kind().data_type().is_some() {
             self.inner.peers.clock().settled(deadline.since(self.inner.env.clock.now())).await;
         }
-        let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
+        let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
         if idempotency_claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
             let caught_up = async {
                 match fallback_for {
-                    None => self.catch_up(&located, &plan, deadline).await,
+                    None => self.catch_up(&located, &write).await,
                     Some(owner) => {
                         self.fetch_hints_for_deduplication(&located, owner, deadline).await;
                         Ok(())
@@ -229,8 +220,8 @@ impl Coordinator {
                 Err(Interrupted::TimedOut) => {}
             }
         }
-        if plan.floor.is_some() {
-            let met = self.meet_floor(&located, &plan, fallback_for, deadline);
+        if write.floor.is_some() {
+            let met = self.meet_floor(&located, &write, fallback_for, deadline);
             match Box::pin(withdrawal.wait(met, &Claim::default(), deadline)).await {
                 Ok(met) => met?,
                 Err(Interrupted::Withdrawn(error)) => return Err(error),
@@ -242,27 +233,26 @@ impl Coordinator {
         }
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
-        let expires_at = expiry_of(&self.inner.peers, &plan)?;
-        let write = causality::Write {
-            payload: Payload { expires_at, ..plan.payload.clone() },
-            supersedes: plan.supersedes.clone(),
-            request: plan.request,
+        let expires_at = expiry_of(&self.inner.peers, &write)?;
+        let change = causality::Write {
+            payload: Payload { expires_at, ..write.payload.clone() },
+            supersedes: write.supersedes.clone(),
+            request: write.request,
         };
         let counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
         let request = ClientWriteRequest {
             place: located.place.clone(),
-            write,
+            write: change,
             rules: located.rules,
             class: located.class,
-            max_siblings: plan.max_siblings as usize,
-            max_object: usize::try_from(plan.max_object).unwrap_or(usize::MAX),
+            max_siblings: write.max_siblings as usize,
+            max_object: usize::try_from(write.max_object).unwrap_or(usize::MAX),
             deadline,
-            flush: plan.durable > 0,
+            flush: write.durable > 0,
             stands_for: fallback_for,
         };
-        let conditions = WriteConditions { replaces, first_attempt: plan.first_attempt };
-        let minting =
-            self.inner.replica.submit_write_if(request, conditions).map_err(|fault| self.client_error(&fault))?;
+        let local = LocalWrite { request, replaces, first_attempt };
+        let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         if fallback_for.is_some() {
             self.inner.metrics.quorum.stood_in.inc();
@@ -272,7 +262,7 @@ impl Coordinator {
         let mut task = WriteTask {
             coordinator: self.clone(),
             located: Arc::clone(&located),
-            plan: plan.plan,
+            plan: write.plan,
             fallback_for,
             began,
             deadline,
@@ -282,11 +272,11 @@ impl Coordinator {
             layout_retries: Vec::new(),
             differing: Vec::new(),
         };
-        let write = Box::pin(async move {
+        let replication = Box::pin(async move {
             let _guard = guard;
-            task.run(minting).await;
+            task.replicate(pending).await;
         });
-        self.inner.write_drivers.run(partition, write);
+        self.inner.write_drivers.run(partition, replication);
         let answered = answered.await.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))
         });

@@ -49,11 +49,11 @@ struct Replication {
 
 impl WriteTask {
     /// Runs the write to completion, responding to the client as soon as it is decided.
-    pub(super) async fn run(&mut self, mut minting: PendingWrite) {
+    pub(super) async fn replicate(&mut self, mut local_write: PendingWrite) {
         let mut alarm = Alarm::default();
-        let Some(coordinated) = self.wait_for_version(&mut minting, &mut alarm).await else { return };
+        let Some(coordinated) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
         let Some(mut write) = self.send_to_owners(coordinated) else { return };
-        write.pending.push(self.local_commit(minting, &write.core));
+        write.pending.push(self.local_commit(local_write, &write.core));
         if self.plan.sloppy {
             self.replace_unavailable_owners(&mut write);
         }
@@ -74,10 +74,10 @@ impl WriteTask {
     }
 
     /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
-    async fn wait_for_version(&mut self, minting: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
-        let (claim, deadline) = (minting.claim(), self.deadline);
+    async fn wait_for_version(&mut self, local_write: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
+        let (claim, deadline) = (local_write.claim(), self.deadline);
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
-        let waited = withdrawal.wait_with(alarm, pin!(minting.versioned_or_rejected()), &claim, deadline).await;
+        let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned_or_rejected()), &claim, deadline).await;
         let minted = match waited {
             Ok(minted) => minted,
             Err(Interrupted::Withdrawn(error)) => {
@@ -91,7 +91,7 @@ impl WriteTask {
                 let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
                 self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
                 // A write that gets its version late must still be replicated.
-                let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected());
+                let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, local_write.versioned_or_rejected());
                 Box::pin(late).await.ok()?
             }
         };
@@ -143,11 +143,11 @@ impl WriteTask {
     }
 
     /// Returns a future that reports the local commit as an owner's or a fallback's ack.
-    fn local_commit(&self, minting: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
+    fn local_commit(&self, local_write: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
         let (from, is_fallback) = (self.coordinator.inner.me, self.fallback_for.is_some());
         let layouts = core.layouts_of(core.owner_replaced_by(from).unwrap_or(from));
         Box::pin(async move {
-            match minting.durable().await.map_err(|error| classify_replica_error(&error)) {
+            match local_write.durable().await.map_err(|error| classify_replica_error(&error)) {
                 Ok(flushed) if is_fallback => Event::FallbackAcked { from, layouts, flushed },
                 Ok(flushed) => Event::Acked { from, layouts, flushed, has_unseen: false },
                 Err(why) if is_fallback => Event::FallbackFailed { from, why, because_of_layouts: false },

@@ -15,10 +15,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
-use super::Round;
 use super::task::WriteTask;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{ClientWrite, CoordinatedWrite, WritePlan};
+use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite, WritePlan};
 use crate::dynamo::coordinator::predecessors::PredecessorQuery;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
@@ -121,7 +120,7 @@ impl Unseen {
             merged.merge(copy, &located.rules);
         }
         let mut plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
-        let mut round = Round { fallback_for: None, replaces: None };
+        let mut replaces = None;
         let now = coordinator.inner.env.clock.wall();
         match located.kind().data_type() {
             Some(data_type) if merged.outlives_its_expiry(now) => {
@@ -134,12 +133,12 @@ impl Unseen {
                 }
                 plan.supersedes = Supersedes::Covered(earlier);
             }
-            None if self.needs_second_version(&located, &merged).await? => round.replaces = Some(self.first.dot),
+            None if self.needs_second_version(&located, &merged).await? => replaces = Some(self.first.dot),
             None => return self.repair(&located, &merged, &copies).await.map(|()| None),
             Some(_) => return Ok(None),
         }
-        let plan = ClientWrite { plan, first_attempt: None };
-        Ok(Some(coordinator.write_version(located, plan, round, self.began, self.deadline, guard).await?.wrote))
+        let write = QuorumWrite { replaces, ..QuorumWrite::new(plan, None, self.began, self.deadline) };
+        Ok(Some(coordinator.version_and_replicate(located, write, guard).await?.wrote))
     }
 
     /// Returns the siblings that would keep a read from showing only this write.

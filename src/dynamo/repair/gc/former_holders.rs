@@ -15,7 +15,7 @@ use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::platform::env::join::join_all;
-use crate::platform::storage::Keyspace;
+use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::holders::{QueryFormerHolders, WireFormerHolders};
 use crate::protocol::gc::Epoch;
@@ -23,8 +23,6 @@ use crate::protocol::ring::Layout;
 use crate::protocol::ring::holders::{FormerHolders, holders, partition_owners};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, StoreId};
-
-const RECORD: &[u8] = b"layout/former-holders";
 
 /// The lists, and what is needed to keep them current.
 pub(super) struct HolderLists {
@@ -44,7 +42,7 @@ struct State {
 
 impl HolderLists {
     pub(super) fn open(replica: &Replica, peers: &Peers, layout_manager: &LayoutManager) -> Arc<Self> {
-        let bytes = replica.storage().get(Keyspace::Meta, RECORD).ok().flatten();
+        let bytes = replica.storage().get(Keyspace::Meta, meta_keys::FORMER_HOLDERS).ok().flatten();
         let stored = bytes.and_then(|bytes| WireFormerHolders::decode(bytes).ok()).map(FormerHolders::from);
         let stored = stored.unwrap_or_default();
         let lists = Arc::new(Self {
@@ -103,7 +101,8 @@ impl HolderLists {
             }
             state.former.clone()
         };
-        let entry = (Bytes::from_static(RECORD), WireFormerHolders::from(&former).encode_to_vec().into());
+        let entry =
+            (Bytes::from_static(meta_keys::FORMER_HOLDERS), WireFormerHolders::from(&former).encode_to_vec().into());
         match self.replica.persist_meta(vec![entry]).await {
             Ok(()) => self.state.lock().stored = former,
             Err(error) => debug!(%error, "cannot store the lists of former owners and fallbacks"),

@@ -1,6 +1,6 @@
 //! The stored form of a change log, in [`Keyspace::Meta`]. Integers are big endian.
 //!
-//! - Key: [`CHANGE_LOGS`] | bucket ID (u64) | generation (u64) | offset of the record's end (u64).
+//! - Key: [`meta_keys::CHANGE_LOGS`] | bucket ID (u64) | generation (u64) | offset of the record's end (u64).
 //! - Record: time (u64) | layout version (u64) | for each changed key, its length (u16) and bytes.
 //! - Under offset 0, the end of the newest deleted record: offset (u64) | time (u64).
 //!
@@ -10,20 +10,21 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::dynamo::replica::scan::end_of;
-use crate::platform::storage::{CHANGE_LOGS, Keyspace, Storage, StorageError};
+use crate::dynamo::replica::upkeep::scan::end_of;
+use crate::platform::storage::{Keyspace, Storage, StorageError, meta_keys};
 use crate::platform::transport::messages::changes::{LogEntry, LogPosition};
 use crate::protocol::ring::FeedId;
 
-const KEY_LEN: usize = CHANGE_LOGS.len() + 24;
+const KEY_LEN: usize = meta_keys::CHANGE_LOGS.len() + 24;
 const HEADER_LEN: usize = 16;
 
 pub(super) fn key_of(feed: FeedId, offset: u64) -> Vec<u8> {
-    [CHANGE_LOGS, &feed.bucket_id.to_be_bytes(), &feed.generation.to_be_bytes(), &offset.to_be_bytes()].concat()
+    [meta_keys::CHANGE_LOGS, &feed.bucket_id.to_be_bytes(), &feed.generation.to_be_bytes(), &offset.to_be_bytes()]
+        .concat()
 }
 
 fn parse_key(key: &[u8]) -> Result<(FeedId, u64), StorageError> {
-    let mut rest = key.strip_prefix(CHANGE_LOGS).filter(|_| key.len() == KEY_LEN).ok_or_else(malformed)?;
+    let mut rest = key.strip_prefix(meta_keys::CHANGE_LOGS).filter(|_| key.len() == KEY_LEN).ok_or_else(malformed)?;
     Ok((FeedId { bucket_id: rest.get_u64(), generation: rest.get_u64() }, rest.get_u64()))
 }
 
@@ -37,8 +38,10 @@ fn malformed() -> StorageError {
 
 /// Returns the feeds that have a stored log.
 pub(super) fn stored_feeds(storage: &dyn Storage) -> Result<Vec<FeedId>, StorageError> {
-    let (mut feeds, mut from) = (Vec::new(), CHANGE_LOGS.to_vec());
-    while let Some(entry) = storage.scan(Keyspace::Meta, Included(&from), Excluded(&end_of(CHANGE_LOGS))).next() {
+    let (mut feeds, mut from) = (Vec::new(), meta_keys::CHANGE_LOGS.to_vec());
+    while let Some(entry) =
+        storage.scan(Keyspace::Meta, Included(&from), Excluded(&end_of(meta_keys::CHANGE_LOGS))).next()
+    {
         let (feed, _) = parse_key(&entry?.0)?;
         feeds.push(feed);
         from = key_of(feed, u64::MAX);

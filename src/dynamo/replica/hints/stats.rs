@@ -7,7 +7,6 @@
 //! partition, and one per partition and GC epoch with value hints.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -16,13 +15,10 @@ use tracing::{error, warn};
 use super::ReplicaOptions;
 use super::record::{Hint, hint_size, partition_of, target_of};
 use super::scan::HintScan;
-use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::platform::storage::{Storage, StorageError, meta_keys};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, StoreId, Wall};
-
-const MARKED: &[u8] = b"repair/marked/";
-const MARKED_END: &[u8] = b"repair/marked0";
 
 /// Statistics of the pending hints for one target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -97,9 +93,9 @@ impl HintStats {
     ) -> Result<(Self, BTreeSet<PartitionId>), StorageError> {
         let ReplicaOptions { max_hint_bytes: max_bytes, max_object: largest, partitions, .. } = *options;
         let mut state = State::default();
-        for entry in storage.scan(Keyspace::Meta, Included(MARKED), Excluded(MARKED_END)) {
+        for entry in meta_keys::scan(storage, meta_keys::MARKED_FOR_REPAIR) {
             let (key, _) = entry?;
-            if let Some(partition) = key[MARKED.len()..].first_chunk() {
+            if let Some(partition) = key[meta_keys::MARKED_FOR_REPAIR.len()..].first_chunk() {
                 state.marked.insert(PartitionId(u32::from_be_bytes(*partition)), 0);
             }
         }
@@ -319,5 +315,5 @@ impl Target {
 /// Returns the [`Keyspace::Meta`] key of a partition's anti-entropy mark.
 #[must_use]
 pub(super) fn mark_key(partition: PartitionId) -> Bytes {
-    [MARKED, &partition.0.to_be_bytes()].concat().into()
+    [meta_keys::MARKED_FOR_REPAIR, &partition.0.to_be_bytes()].concat().into()
 }

@@ -1,13 +1,12 @@
-//! Compares the secondary indexes with the records, as part of an [audit](super::super::audit()).
+//! Compares the secondary indexes with the records, as part of an [audit](crate::dynamo::replica::upkeep::audit()).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::identity::BOOT;
 use super::tally::Totals;
-use super::{IndexPhase, IndexSet, LAST_RUN};
-use crate::platform::storage::{Keyspace, Storage, StorageError};
+use super::{IndexPhase, IndexSet};
+use crate::platform::storage::{Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::decode_object;
 use crate::protocol::ring::Grid;
 
@@ -18,7 +17,7 @@ pub(in crate::dynamo::replica) fn audit_indexes(
     records: &BTreeMap<Bytes, Bytes>,
 ) -> Result<Vec<String>, StorageError> {
     let mut wrong = Vec::new();
-    if storage.get(Keyspace::Meta, LAST_RUN)? != storage.get(Keyspace::Meta, BOOT)? {
+    if storage.get(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN)? != storage.get(Keyspace::Meta, meta_keys::BOOT_ID)? {
         return Ok(wrong);
     }
     for index in IndexSet::load(storage)?.iter().filter(|index| index.phase() != IndexPhase::Dropped) {

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::census::ExpiryPosition;
-use super::super::derived::Changes;
 use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::tally::Tally;
 use super::upkeep::{PARTITIONS_PER_STEP, STEP, decode_or_quarantine, read_record, weight_of};
 use super::{LocalIndex, LocalIndexes};
+use crate::dynamo::replica::upkeep::census::ExpiryPosition;
+use crate::dynamo::replica::upkeep::derived::Changes;
 use crate::platform::storage::{Batch, Durability};
 use crate::protocol::types::{PartitionId, Wall};
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::list::sibling_counts;
-use super::super::scan::{end_of, successor};
 use super::super::{Listing, LocalListEntry, Place, RangeQuery, ReplicaError};
 use super::{IndexPhase, LocalIndex, LocalIndexes};
+use crate::dynamo::replica::requests::list::sibling_counts;
+use crate::dynamo::replica::upkeep::scan::{end_of, successor};
 use crate::platform::env::{Bug, Clock};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};

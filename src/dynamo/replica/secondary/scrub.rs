@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::derived::Changes;
 use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::upkeep::{STEP, decode_or_quarantine, read_record, weight_of};
 use super::{IndexPhase, Indexed, LocalIndex, LocalIndexes, RecordCursor};
+use crate::dynamo::replica::upkeep::derived::Changes;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;

@@ -1,24 +1,20 @@
 //! The state of an index in each partition: the keys that it has counted, their totals, and the progress of expiry.
 //!
-//! Only the partition's storage thread changes a tally, in the same batch as the entries. A row is [`TALLIES`] | index ID |
+//! Only the partition's storage thread changes a tally, in the same batch as the entries. A row is [`meta_keys::INDEX_TALLIES`] | index ID |
 //! partition. A partition without a valid row has counted nothing.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::super::census::ExpiryPosition;
-use super::super::scan::Span;
 use super::RecordCursor;
-use crate::platform::storage::{Batch, Keyspace, Storage};
+use crate::dynamo::replica::upkeep::census::ExpiryPosition;
+use crate::dynamo::replica::upkeep::scan::Span;
+use crate::platform::storage::{Batch, Keyspace, Storage, meta_keys};
 use crate::protocol::causality::Object;
 use crate::protocol::index::IndexId;
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{PartitionId, Wall};
-
-pub(super) const TALLIES: &[u8] = b"~index-tallies/";
-/// The metadata entry with the boot ID of the last process that kept the tallies current. Release 0.6.0 does not.
-pub(in crate::dynamo::replica) const LAST_RUN: &[u8] = b"index-tallies/run";
 
 /// The effect of some values on an index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -101,7 +97,7 @@ impl Tallies {
     }
 
     pub(super) fn rows(&self) -> Span {
-        Span::of_prefix(PartitionId(0), [TALLIES, &self.id.0.to_be_bytes()].concat().into())
+        Span::of_prefix(PartitionId(0), [meta_keys::INDEX_TALLIES, &self.id.0.to_be_bytes()].concat().into())
     }
 
     /// Loads the stored tallies, and returns whether all of them were readable.
@@ -128,7 +124,7 @@ impl Tallies {
     /// Replaces a tally, and adds its row to `batch` if that has changed.
     pub(super) fn set(&mut self, partition: PartitionId, tally: Tally, batch: &mut Batch) {
         if tally != (Tally { next_expiry: tally.next_expiry, ..self.get(partition) }) {
-            let row = [TALLIES, &self.id.0.to_be_bytes(), &partition.0.to_be_bytes()].concat();
+            let row = [meta_keys::INDEX_TALLIES, &self.id.0.to_be_bytes(), &partition.0.to_be_bytes()].concat();
             batch.put(Keyspace::Meta, row, tally.encode());
         }
         self.insert(partition, tally);

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::derived::Changes;
-use super::super::scan::{Limit, Span};
 use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::tally::Totals;
 use super::{IndexPhase, Indexed, LocalIndex, LocalIndexes, RecordCursor, estimate_entries};
+use crate::dynamo::replica::upkeep::derived::Changes;
+use crate::dynamo::replica::upkeep::scan::{Limit, Span};
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};

@@ -13,7 +13,7 @@ use super::tuning::{can_verify_logs, db_options, families};
 use super::watermark::SyncWatermark;
 use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, ingest, open_error, tables};
 use crate::platform::storage::directories::{self, Directories, with_path};
-use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::storage::{Keyspace, StorageError, meta_keys};
 use crate::protocol::types::sync::Mutex;
 
 impl RocksStorage {
@@ -153,7 +153,7 @@ pub(super) fn open_leniently(path: &Path) -> Result<DB, StorageError> {
 fn verify(path: &Path, options: &RocksOptions) -> Result<(), StorageError> {
     match SyncWatermark::read(path)? {
         0 => Ok(()),
-        synced => open_and_read(path, options, synced, &[Keyspace::Meta], Some(crate::platform::storage::CHANGE_LOGS)),
+        synced => open_and_read(path, options, synced, &[Keyspace::Meta], Some(meta_keys::CHANGE_LOGS)),
     }
 }
 

@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::open::open_and_read;
 use super::{RocksOptions, RocksStorage};
-use crate::platform::storage::{CHANGE_LOGS, COMPACTION_INPUT, Keyspace, Maintenance, Storage};
+use crate::platform::storage::{COMPACTION_INPUT, Keyspace, Maintenance, Storage, meta_keys};
 
 const OVER_QUOTA: &str = "Disk quota exceeded";
 /// The file that measures the room within the quota, which no portable system call reports.
@@ -32,7 +32,8 @@ impl RocksStorage {
     /// Returns whether the store would open, and have every commit, including those that were not flushed.
     pub(super) fn has_all_commits_on_disk(&self) -> bool {
         let committed = self.db.latest_sequence_number();
-        open_and_read(&self.path, &RocksOptions::default(), committed, &[Keyspace::Meta], Some(CHANGE_LOGS)).is_ok()
+        open_and_read(&self.path, &RocksOptions::default(), committed, &[Keyspace::Meta], Some(meta_keys::CHANGE_LOGS))
+            .is_ok()
     }
 
     /// Returns whether the write buffers and one compaction fit.

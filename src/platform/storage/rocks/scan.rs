@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rocksdb::{DBRawIterator, Direction, ErrorKind, ReadOptions, Snapshot};
 
 use super::{RocksStorage, read_error};
-use crate::platform::storage::{CompactionStep, Entry, INDEX_ENTRIES, Keyspace, is_empty_range};
+use crate::platform::storage::{CompactionStep, Entry, Keyspace, is_empty_range, meta_keys};
 
 /// Number of consecutive deleted entries of a secondary index that is worth a compaction. Skipping them takes about 1 ms.
 const LONG_RUN: u64 = 8192;
@@ -63,7 +63,8 @@ impl<'a> Scan<'a> {
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        let first_entry = lower.as_ref().filter(|lower| keyspace == Keyspace::Meta && lower.starts_with(INDEX_ENTRIES));
+        let first_entry =
+            lower.as_ref().filter(|lower| keyspace == Keyspace::Meta && lower.starts_with(meta_keys::INDEX_ENTRIES));
         let watched = first_entry.and_then(|lower| Some((lower.clone(), upper.clone()?)));
         let mut options = read_options(lower, upper, caching);
         options.set_max_skippable_internal_keys(if watched.is_some() { LONG_RUN } else { 0 });

@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::ring::{Chain, planner};
+use crate::protocol::ring::Chain;
+use crate::protocol::ring::planning::planner;
 
 pub(in crate::protocol::ring) fn member(number: u128, region: &str, zone: &str, weight: u32) -> Member {
     Member {
@@ -73,7 +74,7 @@ fn layout_round_trips() {
 
 #[test]
 fn only_a_layout_with_a_linearizable_bucket_has_format_2() {
-    use crate::protocol::ring::buckets::{BucketLayoutSpec, delete, set, set_with_kind};
+    use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, delete, set, set_with_kind};
     use crate::protocol::ring::{BucketKind, Mode, Role};
     let bucket = crate::protocol::types::Bucket::new("locks").unwrap();
     let spec = BucketLayoutSpec { n: 1, n_in_region: Vec::new(), mode: Mode::Siblings, role: Role::Store };

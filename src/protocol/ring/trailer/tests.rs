@@ -1,9 +1,10 @@
 use super::*;
-use crate::protocol::ring::buckets::{BucketLayoutSpec, set};
-use crate::protocol::ring::chain::tests::{founded, members, store};
-use crate::protocol::ring::change::{SuccessorKind, abort, classify_successor, follow_up};
-use crate::protocol::ring::restored::restored;
-use crate::protocol::ring::{Chain, Mode, Role, Trackers, planner};
+use crate::protocol::ring::changes::chain::tests::{founded, members, store};
+use crate::protocol::ring::changes::change::{SuccessorKind, abort, classify_successor, follow_up};
+use crate::protocol::ring::changes::restored::restored;
+use crate::protocol::ring::planning::planner;
+use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, set};
+use crate::protocol::ring::{Chain, Mode, Role, Trackers};
 use crate::protocol::types::Bucket;
 
 /// Returns a cluster of three that admits `joiners` in `region`, with `lowest` as its lowest release.

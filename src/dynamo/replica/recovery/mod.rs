@@ -1,0 +1,15 @@
+//! The local steps of anti-entropy, transfers, snapshots and salvage, and the writes that a bucket change has hidden.
+
+pub(super) mod bulk;
+pub(super) mod compare;
+#[cfg(feature = "backup")]
+pub(crate) mod copied;
+pub(super) mod ingest;
+pub(super) mod isolated_writes;
+pub(super) mod page;
+pub(super) mod recent;
+pub(super) mod restored;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) mod salvage;
+pub(crate) mod snapshot;
+pub(super) mod stranded;

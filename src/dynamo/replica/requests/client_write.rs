@@ -1,0 +1,247 @@
+//! Assigns a version to a client's write, as part of a [`Shard`]'s batch.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::dynamo::replica::hints::HintWork;
+use crate::dynamo::replica::identity::WriteBlockReason;
+use crate::dynamo::replica::place::Place;
+use crate::dynamo::replica::shard::{Loaded, Shard};
+use crate::dynamo::replica::{Claim, ReplicaError, WriteFailure};
+use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
+use crate::protocol::causality::{
+    self, Fingerprint, MergeRules, NodeClock, Object, Payload, digest_of_record, encode_object,
+};
+use crate::protocol::gc::{Epoch, GcState};
+use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::types::{Digest, Mono, Stamp, StoreId, Wall};
+
+/// A client write that this node is to assign a version (dot) and store.
+#[derive(Clone, Debug)]
+pub struct ClientWriteRequest {
+    /// The object's storage location.
+    pub place: Place,
+    /// The new value and the versions it supersedes.
+    pub write: causality::Write,
+    /// The bucket's merge rules.
+    pub rules: MergeRules,
+    /// Placement class of the bucket ([`Layout::class_of`](crate::protocol::ring::Layout::class_of)).
+    pub class: u16,
+    /// Sibling limit, enforced only if the write increases the count.
+    pub max_siblings: usize,
+    /// Maximum size of the resulting record in bytes.
+    pub max_object: usize,
+    /// Time after which the write is rejected if it has not started.
+    pub deadline: Mono,
+    /// Whether to flush before replying, regardless of the node's durability setting.
+    pub flush: bool,
+    /// The replica that this node is a fallback for, or `None` if this node is itself a replica.
+    pub stands_for: Option<StoreId>,
+}
+
+/// A client's write in a shard's queue.
+#[derive(Debug)]
+pub(crate) struct LocalWrite {
+    pub(crate) request: ClientWriteRequest,
+    /// A sibling that the object must still have. Otherwise the write is too late.
+    pub(crate) replaces: Option<causality::Dot>,
+    /// For a retry, the time since which the object must remember all requests.
+    pub(crate) first_attempt: Option<FirstAttempt>,
+}
+
+/// A write that has its dot and can be replicated, but may not be locally durable yet.
+#[derive(Clone, Debug)]
+pub struct VersionedWrite {
+    /// The whole resulting object.
+    pub object: Object,
+    /// The encoded object.
+    pub record: Bytes,
+    /// The digest of `record`.
+    pub digest: Digest,
+    /// The dot of the new sibling.
+    pub dot: causality::Dot,
+    /// Whether this was an idempotent retry, so that no new dot was assigned.
+    pub replayed: bool,
+    /// The partition's GC epoch at the time of the write.
+    pub epoch: Epoch,
+}
+
+impl Shard {
+    pub(in crate::dynamo::replica) fn apply_client_write(
+        &mut self,
+        loaded: &mut BTreeMap<Bytes, Loaded>,
+        hints: &mut HintWork,
+        write: &LocalWrite,
+        claim: &Claim,
+    ) -> Result<VersionedWrite, WriteFailure> {
+        let LocalWrite { ref request, replaces, first_attempt } = *write;
+        self.check_can_start(request)?;
+        let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
+        if let Some(owner) = request.stands_for {
+            take_claim()?;
+            return self.write_as_fallback(hints, request, owner, first_attempt);
+        }
+        let entry = self.load_for_write(loaded, request)?;
+        if replaces.is_some_and(|dot| entry.object.siblings().iter().all(|sibling| sibling.dot != dot)) {
+            return Err(ReplicaError::TooLate.into());
+        }
+        let minted = self.assign_version(&entry.object, request, None, Stamp::default(), first_attempt)?;
+        // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
+        take_claim()?;
+        if !minted.replayed {
+            self.conflicts.record(&request.place.stored, &entry.object, &minted.object, || self.env.clock.now());
+            self.store_write(entry, &minted, request);
+        }
+        Ok(minted)
+    }
+
+    pub(super) fn check_can_start(&self, request: &ClientWriteRequest) -> Result<(), ReplicaError> {
+        self.check_writable()?;
+        if self.env.clock.now() >= request.deadline { Err(ReplicaError::TooLate) } else { Ok(()) }
+    }
+
+    /// Loads the object that an owner's write builds on, unless the partition is unsynced or proves to be rolled back.
+    pub(super) fn load_for_write<'a>(
+        &self,
+        loaded: &'a mut BTreeMap<Bytes, Loaded>,
+        request: &ClientWriteRequest,
+    ) -> Result<&'a mut Loaded, ReplicaError> {
+        let ClientWriteRequest { place, write, .. } = request;
+        if !self.health.is_synced(place.partition) {
+            return Err(ReplicaError::Syncing);
+        }
+        if let causality::Supersedes::Covered(context) = &write.supersedes {
+            let entry = self.load(loaded, place)?;
+            self.check_rollback(place, &entry.object, context)?;
+            if !self.health.is_synced(place.partition) {
+                return Err(ReplicaError::Syncing);
+            }
+        }
+        self.load(loaded, place)
+    }
+
+    pub(super) fn store_write(&self, entry: &mut Loaded, write: &VersionedWrite, request: &ClientWriteRequest) {
+        entry.object = write.object.clone();
+        entry.set_dirty(write.digest, write.record.clone(), &request.place, request.class);
+        self.charge_space(write.record.len());
+    }
+
+    /// Reads the wall clock. An update of a counter, set or map removes what has expired, so it needs a right one (I-CLOCK).
+    fn time_of_write(&self, local: &Object, payload: &Payload) -> Result<Wall, ReplicaError> {
+        if Command::data_type_of(payload).is_none() || !local.has_expiry() {
+            return Ok(self.env.clock.wall());
+        }
+        let time = self.identity.clock().time();
+        time.is_right().then_some(time.wall).ok_or(ReplicaError::Barred(WriteBlockReason::ClockDrift))
+    }
+
+    /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's
+    /// ownership ID if this node is a fallback.
+    pub(in crate::dynamo::replica) fn assign_version(
+        &mut self,
+        local: &Object,
+        request: &ClientWriteRequest,
+        on_hint: Option<u64>,
+        above: Stamp,
+        first_attempt: Option<FirstAttempt>,
+    ) -> Result<VersionedWrite, WriteFailure> {
+        let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
+        let epoch = self.epoch(place.partition);
+        let first_attempt = first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
+        if let Some((id, fingerprint)) = write.request {
+            // Allow for the clock drift of the node that handled the original request.
+            let window = rules.idempotency_window + self.drift;
+            if let Some(found) = local.recent().find(id, self.env.clock.wall(), window) {
+                return Ok(replay(local, found, fingerprint, epoch)?);
+            }
+            // An update has its own log, in which the first attempt may yet be found.
+            if let Some(first) = first_attempt.filter(|_| Command::data_type_of(&write.payload).is_none()) {
+                // Requests are trimmed by the newest timestamp, which can be ahead of the clock.
+                let now = self.env.clock.wall().max(local.greatest_stamp().unwrap_or_default().wall());
+                if first.may_be_forgotten(now, rules.idempotency_window, local.recent().evicted_until()) {
+                    return Err(WriteFailure::Rejected(Rejection::RetryTooOld));
+                }
+            }
+        }
+        if write.payload.value.is_some()
+            && self.health.disk_space().is_below_reserve()
+            && !local.admits_on_full_disk(&write.payload)
+        {
+            return Err(self.reject_for_disk_space().into());
+        }
+        // Check for write blocks before advancing the clock: an issued dot must be committed.
+        let mut minter = self.identity.dot_source(place.partition).map_err(ReplicaError::Barred)?;
+        if minter.era != self.era {
+            self.era = minter.era;
+            self.clock = NodeClock::starting_after(minter.clock_base);
+        }
+        let wall = self.time_of_write(local, &write.payload)?;
+        self.isolated_writes.mark(self, place, wall)?;
+        let reading = self.clock.next(wall);
+        if minter.lease.needs_renewal(reading, wall) {
+            minter.lease = self.identity.extend_lease(minter.era, reading, wall).map_err(|failed| {
+                self.enter_read_only(&failed);
+                ReplicaError::from_commit(&failed)
+            })?;
+        }
+        if !minter.lease.covers(reading) {
+            // The clock was reset concurrently. The next write will use the new one.
+            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
+        }
+        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
+        if let Some(command) = Command::of(&write.payload) {
+            let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
+            let (stamp, idempotency_window) = (reading.max(minter.floor.next()), rules.idempotency_window + self.drift);
+            let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt };
+            return self.apply_update(local, request, &command, writer);
+        }
+        // Expired values are invisible to readers, so do not keep them as siblings.
+        let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
+        let base = shed.as_ref().unwrap_or(local);
+        let (mut write, mut floor) = (write.clone(), minter.floor.max(above));
+        if let causality::Supersedes::Covered(context) = &mut write.supersedes {
+            // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on
+            // nodes that dropped them, not on those that imported the GC state.
+            floor = floor.max(context.greatest_stamp().unwrap_or_default());
+            // A collected dot would look like an unseen write and stop the object from ever expiring.
+            self.gc_states.strip_context(place, context);
+        }
+        // After a restart the node's clock leads the wall clock, which would let this write win against later ones. An
+        // owner needs no lead, because its earlier dots for the key are in the object or below the watermark (I-MINT).
+        let avoids_lead = rules.last_write_wins && on_hint.is_none() && reading.wall() > wall;
+        let reading = if avoids_lead { Stamp::at(wall) } else { reading };
+        let minted = causality::write(base, write, actor, reading, floor, rules);
+        if minted.dot.stamp == Stamp(u64::MAX) {
+            return Err(ReplicaError::EndOfTime.into());
+        }
+        // An old context may contain entries that have since been pruned.
+        let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
+        let siblings = object.siblings().len();
+        if siblings > *max_siblings && siblings > local.siblings().len() {
+            return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() }.into());
+        }
+        let record = encode_object(&object);
+        if record.len() > *max_object && siblings > 1 {
+            return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: *max_object }.into());
+        }
+        let digest = digest_of_record(&record);
+        self.metrics.replica.minted.inc();
+        Ok(VersionedWrite { object, record, digest, dot: minted.dot, replayed: false, epoch })
+    }
+}
+
+/// Returns the original outcome of an idempotent retry, or an error if the request differs.
+fn replay(
+    object: &Object,
+    found: &causality::RecentRequest,
+    fingerprint: Fingerprint,
+    epoch: Epoch,
+) -> Result<VersionedWrite, ReplicaError> {
+    if found.fingerprint != fingerprint {
+        return Err(ReplicaError::IdempotencyReused);
+    }
+    let record = encode_object(object);
+    let digest = digest_of_record(&record);
+    Ok(VersionedWrite { object: object.clone(), record, digest, dot: found.dot, replayed: true, epoch })
+}

@@ -1,0 +1,69 @@
+//! Decides when an expired object of an `lww` bucket may be treated as absent (I-EXPIRE).
+//!
+//! Such an object wins by its timestamp, so it can replace a value that its horizon does not cover. If that value is
+//! still on a replica that missed the write, forgetting the object would bring it back. A replica therefore serves and
+//! keeps the object until it has compared the partition with every other owner. The comparison merges any such value,
+//! which extends the horizon.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Bucket, PartitionId, Wall};
+
+/// The comparisons that a replica has finished, and the partitions that wait for one. A restart forgets both.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiryHolds(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    layout: Option<Layout>,
+    /// The start of each partition's last complete comparison.
+    compared_at: BTreeMap<PartitionId, Wall>,
+    /// The partitions with held objects, and the first retained hour of the scan that found them.
+    held: BTreeMap<PartitionId, u32>,
+}
+
+impl ExpiryHolds {
+    pub(crate) fn follow_layout(&self, layout: &Layout) {
+        self.0.lock().layout = Some(layout.clone());
+    }
+
+    /// Returns the time by which the replica decides whether an object of this bucket is past its horizon.
+    pub(in crate::dynamo::replica) fn expiry_time(&self, partition: PartitionId, bucket: &[u8], now: Wall) -> Wall {
+        let bucket = std::str::from_utf8(bucket).ok().and_then(|name| Bucket::new(name).ok());
+        let state = self.0.lock();
+        match state.layout.as_ref().zip(bucket) {
+            Some((layout, bucket)) if layout.settings(&bucket).kind() == BucketKind::LastWriteWins => {
+                now.min(state.compared_at.get(&partition).copied().unwrap_or_default())
+            }
+            _ => now,
+        }
+    }
+
+    /// Returns whether the expired objects of this bucket wait for a comparison.
+    pub(super) fn applies_to(&self, bucket: &Bucket) -> bool {
+        self.0.lock().layout.as_ref().is_none_or(|layout| layout.settings(bucket).kind() == BucketKind::LastWriteWins)
+    }
+
+    pub(super) fn hold(&self, partition: PartitionId, hour: u32) {
+        self.0.lock().held.insert(partition, hour);
+    }
+
+    /// Returns whether a scan for `hour` would find only held objects.
+    pub(super) fn is_held(&self, partition: PartitionId, hour: u32) -> bool {
+        self.0.lock().held.get(&partition) == Some(&hour)
+    }
+
+    /// Returns the partitions that wait for a comparison.
+    pub(crate) fn held_partitions(&self) -> Vec<PartitionId> {
+        self.0.lock().held.keys().copied().collect()
+    }
+
+    /// Records a comparison with every other owner, which began at `compared_at`.
+    pub(crate) fn release(&self, partition: PartitionId, compared_at: Wall) {
+        let mut state = self.0.lock();
+        state.held.remove(&partition);
+        state.compared_at.insert(partition, compared_at);
+    }
+}

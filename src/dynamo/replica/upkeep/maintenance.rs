@@ -1,0 +1,44 @@
+//! Runs slow file operations outside the storage threads, so that requests do not queue behind them.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use crate::dynamo::replica::Replica;
+use crate::platform::storage::{Maintenance, StorageError};
+
+impl Replica {
+    /// Returns the first corruption found in the store's files.
+    pub(crate) fn file_damage(&self) -> Option<&str> {
+        self.inner.storage.maintenance()?.damage()
+    }
+
+    /// Runs `job` on its own thread, which shutdown waits for.
+    pub(crate) async fn maintain<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&dyn Maintenance) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let (storage, (answer, answered)) = (Arc::clone(&self.inner.storage), oneshot::channel());
+        self.spawn_unless_stopped(move || drop(answer.send(storage.maintenance().map(job))))?;
+        answered.await.ok().flatten().unwrap_or_else(|| Err(StorageError::Io("the store is closed".into())))
+    }
+
+    fn spawn_unless_stopped(&self, job: impl FnOnce() + Send + 'static) -> Result<(), StorageError> {
+        let mut threads = self.inner.threads.lock();
+        if !self.inner.queues[0].is_closed() {
+            threads.retain(|thread| !thread.is_finished());
+            let thread = std::thread::Builder::new().name("maintenance".into()).spawn(job);
+            threads.push(thread.map_err(|error| StorageError::Io(format!("cannot start a thread: {error}")))?);
+        }
+        Ok(())
+    }
+
+    /// Empties the write-ahead log, in which one corrupt record blocks the replay of all later ones. A failure loses
+    /// nothing, because the log is already synced.
+    pub(in crate::dynamo::replica) fn flush_buffers(&self) {
+        if let Some(Err(error)) = self.inner.storage.maintenance().map(Maintenance::flush_buffers) {
+            warn!(%error, "cannot write buffered data to table files; the next start replays the write-ahead log");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Background work on the local data: counting, expiry, tombstone GC, deletion and scrubbing.
+
+pub(super) mod audit;
+pub(super) mod census;
+pub(super) mod class;
+pub(super) mod delete;
+pub(super) mod derived;
+pub(super) mod expiry;
+pub(super) mod expiry_holds;
+pub(super) mod gc;
+pub(super) mod leaves;
+mod maintenance;
+pub(super) mod old_copies;
+pub(super) mod pressure;
+pub(super) mod scan;
+pub(super) mod scrub;

@@ -1,0 +1,627 @@
+//! Cluster bootstrap: which node creates layout 1, and how the others learn it.
+//!
+//! Accidentally creating two clusters loses data, so the rules are strict:
+//!
+//! - A node without seeds creates a single-node cluster immediately.
+//! - Otherwise only the first seed creates the cluster, from the first `bootstrap_expect` seeds, and only if *every*
+//!   seed answers, is empty and has the same seed list. A fleet is created from all of them.
+//! - The other nodes wait. Once the cluster exists, one reply is enough to learn its layouts.
+//! - A layout is flushed before it is sent to any peer.
+//! - A node with data never creates a cluster.
+//!
+//! Replies count only in the probe round that requested them. A node starts a new round after telling the first seed
+//! that it is empty, because an earlier reply may carry the layout of a first seed that has since been wiped. Without
+//! this rule the model checker finds two clusters.
+//!
+//! [`Bootstrap`] is a state machine; the caller probes, flushes and waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::protocol::ring::layout::MEMBERS_MAX;
+use crate::protocol::ring::planning::planner;
+use crate::protocol::ring::{BucketSettings, Chain, Grid, Layout, Member, Release};
+use crate::protocol::types::{ClusterId, Wall};
+
+pub use crate::protocol::ring::compat::bootstrap_aliases::*;
+
+/// Contents of a data directory at startup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DirectoryContents {
+    /// No data and no layout.
+    Fresh,
+    /// Data, but no layout.
+    DataOnly,
+    /// A layout history.
+    Ring(Chain),
+}
+
+/// Parameters for creating a cluster. They must be equal on all nodes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct BootstrapParams {
+    /// The cluster's display name.
+    pub cluster_name: String,
+    /// The division of the ring into partitions.
+    pub grid: Grid,
+    /// Maximum number of replicas per partition and region.
+    pub replicas_max: u8,
+    /// Settings of unconfigured buckets.
+    pub default_bucket: BucketSettings,
+    /// The seeds' advertised peer addresses, in the same order on all nodes. May include this node.
+    pub seeds: Vec<String>,
+    /// Number of initial members, including the first seed. Defaults to the number of seeds.
+    pub bootstrap_expect: Option<usize>,
+}
+
+/// Result of probing a seed.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum ProbeResult {
+    /// The seed is empty and in no cluster.
+    Fresh {
+        /// The seed's member entry.
+        member: Member,
+        /// The seed's own seed list.
+        seeds: Vec<String>,
+    },
+    /// The seed is in a cluster with this layout history.
+    Ring(Chain),
+    /// The seed is flushing a layout, or has data but no layout.
+    Busy,
+    /// No usable reply arrived, for the given reason.
+    Silent(String),
+}
+
+/// This node's reply to a probe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProbeAnswer {
+    /// This node is empty and has the given seed list.
+    Fresh(Vec<String>),
+    /// This node is in a cluster with the given layout history.
+    Ring(Chain),
+    /// This node is neither empty nor a member.
+    Busy,
+}
+
+/// The caller's next action during bootstrap.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BootstrapStep {
+    /// Probe these seeds and pass each result to [`Bootstrap::on_probe_result`].
+    Probe {
+        /// The round that the answers belong to.
+        round: u64,
+        /// The addresses to probe.
+        seeds: Vec<String>,
+    },
+    /// Flush this newly created layout 1, then call [`Bootstrap::on_flushed`].
+    Found(Chain),
+    /// Flush this received history, which lists this node, then call [`Bootstrap::on_flushed`].
+    Adopt(Chain),
+    /// Serve as a member of the newest of these layouts.
+    Serve(Chain),
+    /// Report the reason, and call [`Bootstrap::begin_round`] after a delay.
+    Wait {
+        /// Human-readable reason for waiting.
+        why: String,
+    },
+    /// Report the reason and stop trying to join.
+    Refuse {
+        /// The problem and how to fix it.
+        why: String,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum State {
+    Fresh,
+    Flushing,
+    Member,
+    Refused,
+}
+
+/// State machine that takes a node from startup to cluster membership.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Bootstrap {
+    me: Member,
+    params: BootstrapParams,
+    state: State,
+    /// The layouts being flushed, or served.
+    chain: Option<Chain>,
+    round: u64,
+    probe_results: BTreeMap<String, ProbeResult>,
+    /// The time at which this round began, if the cluster is a fleet.
+    fleet_time: Option<Wall>,
+    /// The lowest release of this node and the empty seeds, if all have reported one.
+    lowest_release: Option<Release>,
+}
+
+impl Bootstrap {
+    /// Creates the state machine from the data directory's contents and returns the first step.
+    #[must_use]
+    pub fn start(me: Member, params: BootstrapParams, directory: DirectoryContents) -> (Self, BootstrapStep) {
+        Self::start_with(me, params, directory, None, None)
+    }
+
+    /// Like [`Bootstrap::start`]. With `fleet_time`, the current time, a cluster that this node creates is a fleet.
+    /// With this node's release as `lowest_release`, it has format version 5 unless a seed is too old.
+    pub(crate) fn start_with(
+        me: Member,
+        params: BootstrapParams,
+        directory: DirectoryContents,
+        fleet_time: Option<Wall>,
+        lowest_release: Option<Release>,
+    ) -> (Self, BootstrapStep) {
+        let state = State::Fresh;
+        let mut this = Self {
+            me,
+            params,
+            state,
+            chain: None,
+            round: 0,
+            probe_results: BTreeMap::new(),
+            fleet_time,
+            lowest_release,
+        };
+        let step = match directory {
+            DirectoryContents::DataOnly => this.refuse(
+                "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
+                 away and start with an empty one; the node then rejoins as its own replacement",
+            ),
+            DirectoryContents::Ring(chain) if chain.newest().has_member(this.me.node, this.me.store) => {
+                this.state = State::Member;
+                this.chain = Some(chain.clone());
+                BootstrapStep::Serve(chain)
+            }
+            DirectoryContents::Ring(chain) => {
+                let reason = this.non_member_reason(&chain);
+                this.refuse(reason)
+            }
+            DirectoryContents::Fresh => match this.config_error() {
+                Some(reason) => this.refuse(reason),
+                None if this.params.seeds.is_empty() => {
+                    let me = this.me.clone();
+                    this.create_cluster(vec![me])
+                }
+                None => this.begin_round(),
+            },
+        };
+        (this, step)
+    }
+
+    fn config_error(&self) -> Option<String> {
+        let (seeds, expect) = (&self.params.seeds, self.params.bootstrap_expect);
+        if seeds.iter().collect::<BTreeSet<_>>().len() < seeds.len() {
+            return Some("seeds: an address is listed twice".into());
+        }
+        match expect {
+            Some(0) => Some("bootstrap_expect must be at least 1, because it includes the first seed".into()),
+            Some(n) if n > max_initial_members(seeds) => Some(format!(
+                "bootstrap_expect is {n}, but there are {} seeds; all initial members must be seeds, so lower \
+                 it or add seeds",
+                seeds.len()
+            )),
+            _ => None,
+        }
+    }
+
+    fn refuse(&mut self, reason: impl Into<String>) -> BootstrapStep {
+        self.state = State::Refused;
+        BootstrapStep::Refuse { why: reason.into() }
+    }
+
+    /// Records the release of an empty seed. Call before passing on its probe result.
+    pub(crate) fn on_seed_release(&mut self, release: Option<Release>) {
+        self.lowest_release = self.lowest_release.min(release);
+    }
+
+    /// Starts a new probe round with the seeds spelled as their nodes advertise them.
+    pub(crate) fn begin_round_with(&mut self, seeds: Vec<String>, now: Wall) -> BootstrapStep {
+        self.params.seeds = seeds;
+        self.fleet_time = self.fleet_time.and(Some(now));
+        self.begin_round()
+    }
+
+    /// Starts a new probe round. Results of earlier rounds no longer count.
+    pub fn begin_round(&mut self) -> BootstrapStep {
+        if self.state != State::Fresh {
+            return self.current_step();
+        }
+        self.round += 1;
+        self.probe_results.clear();
+        let others =
+            self.params.seeds.iter().filter(|seed| **seed != self.me.peer_address).cloned().collect::<Vec<_>>();
+        if others.is_empty() {
+            self.try_create_cluster()
+        } else {
+            BootstrapStep::Probe { round: self.round, seeds: others }
+        }
+    }
+
+    fn current_step(&self) -> BootstrapStep {
+        match (&self.state, &self.chain) {
+            (State::Member, Some(chain)) => BootstrapStep::Serve(chain.clone()),
+            (State::Flushing, _) => BootstrapStep::Wait { why: "flushing the layout".into() },
+            _ => BootstrapStep::Wait { why: "refusing to join".into() },
+        }
+    }
+
+    /// Handles the result of probing `seed` in `round`.
+    pub fn on_probe_result(&mut self, round: u64, seed: &str, result: ProbeResult) -> BootstrapStep {
+        if self.state != State::Fresh {
+            return self.current_step();
+        }
+        // Any member can report the cluster.
+        let counts = matches!(result, ProbeResult::Ring(_)) || self.params.seeds.iter().any(|listed| listed == seed);
+        if round != self.round || !counts {
+            return BootstrapStep::Wait { why: format!("the reply from seed {seed} arrived too late; probing again") };
+        }
+        if let ProbeResult::Ring(chain) = &result
+            && chain.removed_stores().contains(&self.me.store)
+        {
+            // This store was admitted and removed again before it learned of either.
+            let reason = self.non_member_reason(chain);
+            return self.refuse(reason);
+        }
+        if let ProbeResult::Ring(chain) = &result
+            && chain.newest().has_member(self.me.node, self.me.store)
+        {
+            let chain = chain.clone();
+            return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain));
+        }
+        self.probe_results.insert(seed.to_owned(), result);
+        self.try_create_cluster()
+    }
+
+    /// Completes joining once the created or adopted layout is on disk. Probes now receive it.
+    pub fn on_flushed(&mut self) -> BootstrapStep {
+        if self.state == State::Flushing {
+            self.state = State::Member;
+        }
+        self.current_step()
+    }
+
+    /// Returns the reply to a probe from the node that advertises the address `caller`.
+    pub fn on_probe(&mut self, caller: &str) -> ProbeAnswer {
+        match (&self.state, &self.chain) {
+            (State::Member, Some(chain)) => ProbeAnswer::Ring(chain.clone()),
+            (State::Fresh, _) => {
+                if self.params.seeds.first().is_some_and(|first| first == caller) {
+                    // The first seed may create the cluster based on this reply, so ignore probe results still in
+                    // flight.
+                    self.round += 1;
+                    self.probe_results.clear();
+                }
+                ProbeAnswer::Fresh(self.params.seeds.clone())
+            }
+            _ => ProbeAnswer::Busy,
+        }
+    }
+
+    fn begin_flush(&mut self, chain: Chain, step: BootstrapStep) -> BootstrapStep {
+        self.state = State::Flushing;
+        self.chain = Some(chain);
+        self.probe_results.clear();
+        step
+    }
+
+    fn create_cluster(&mut self, members: Vec<Member>) -> BootstrapStep {
+        let BootstrapParams { cluster_name, grid, replicas_max, default_bucket, .. } = &self.params;
+        let layout = planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members);
+        let layout = layout.and_then(|layout| match self.fleet_time {
+            Some(now) => layout.into_fleet(now),
+            None if self.lowest_release >= Some(Release::TRAILERS) => layout.into_format_5(),
+            None => Ok(layout),
+        });
+        match layout {
+            Ok(layout) => {
+                let chain = Chain::bootstrapped(layout);
+                self.begin_flush(chain.clone(), BootstrapStep::Found(chain))
+            }
+            Err(error) => BootstrapStep::Wait { why: format!("cannot create a cluster from these nodes: {error}") },
+        }
+    }
+
+    /// Creates the cluster if all conditions hold, and otherwise reports the unmet one.
+    fn try_create_cluster(&mut self) -> BootstrapStep {
+        let wait = |why: String| BootstrapStep::Wait { why };
+        let chain = self
+            .probe_results
+            .values()
+            .find_map(|result| if let ProbeResult::Ring(chain) = result { Some(chain) } else { None });
+        if let Some(chain) = chain {
+            return wait(self.non_member_reason(chain));
+        }
+        let seeds = &self.params.seeds;
+        if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
+            let listed = seeds.join(", ");
+            return wait(format!("waiting for {expected} nodes (node.bootstrap_expect); the seeds lead to [{listed}]"));
+        }
+        for (seed, result) in &self.probe_results {
+            match result {
+                ProbeResult::Fresh { seeds: theirs, .. } if theirs != seeds => {
+                    return wait(format!(
+                        "seed lists differ: {seed} has [{}], this node [{}]; give all nodes the same node.seeds \
+                         to bootstrap the cluster",
+                        theirs.join(", "),
+                        seeds.join(", ")
+                    ));
+                }
+                ProbeResult::Silent(reason) => return wait(format!("waiting for seed {seed}: {reason}")),
+                ProbeResult::Busy => {
+                    return wait(format!("waiting for seed {seed}: it is neither empty nor a cluster member"));
+                }
+                ProbeResult::Fresh { .. } | ProbeResult::Ring(_) => {}
+            }
+        }
+        let me = &self.me.peer_address;
+        match seeds.first() {
+            Some(first) if first == me => {}
+            Some(first) => return wait(format!("waiting for {first}, the first seed, to bootstrap the cluster")),
+            None => return wait("no seeds are configured".into()),
+        }
+        let mut members = vec![self.me.clone()];
+        for seed in seeds.iter().filter(|seed| *seed != me) {
+            match self.probe_results.get(seed) {
+                Some(ProbeResult::Fresh { member, .. }) => members.push(member.clone()),
+                _ => return wait(format!("waiting for seed {seed}")),
+            }
+        }
+        members.truncate(self.params.bootstrap_expect.filter(|_| self.fleet_time.is_none()).unwrap_or(seeds.len()));
+        self.create_cluster(members)
+    }
+
+    fn non_member_reason(&self, chain: &Chain) -> String {
+        let layout = chain.newest();
+        let name = &layout.spec().cluster_name;
+        let known = layout.members().iter().find(|member| {
+            member.node == self.me.node || member.name == self.me.name || member.peer_address == self.me.peer_address
+        });
+        if chain.removed_stores().contains(&self.me.store) {
+            return format!(
+                "this directory's store {} was removed from cluster {name} ({}) permanently, and its data is \
+                 stale. Empty the directory and restart to join as a new node",
+                self.me.store,
+                layout.cluster()
+            );
+        }
+        match known {
+            Some(known) => format!(
+                "cluster {name} ({}) lists {} at {} with store {}, but this directory is store {}: it was \
+                 wiped, restored or replaced. The node cannot serve until a layout change replaces the old \
+                 store",
+                layout.cluster(),
+                known.name,
+                known.peer_address,
+                known.store,
+                self.me.store
+            ),
+            None => format!("not a member of cluster {name} ({}) yet", layout.cluster()),
+        }
+    }
+}
+
+/// Returns whether this single-node cluster was created by mistake: cluster `theirs` lists this node's address as a
+/// member. The node was probably started without seeds and must stop serving, since its writes go to the wrong cluster.
+///
+/// The other cluster must be the older one, because it only lists nodes that were empty when they joined.
+#[must_use]
+pub fn bootstrapped_by_mistake(mine: &Layout, my_address: &str, theirs: ClusterId, dialled: Option<&str>) -> bool {
+    mine.members().len() == 1 && mine.cluster() != theirs && dialled == Some(my_address)
+}
+
+/// Returns the `status` warning for a node that created a single-node cluster because it had no seeds.
+#[must_use]
+pub fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static str> {
+    (seeds.is_empty() && layout.version() == 1 && layout.members().len() == 1).then_some(
+        "this node was started without seeds and created a single-node cluster; set node.seeds on nodes that \
+         should form one cluster",
+    )
+}
+
+/// Returns whether a seed has a host name, which may have several addresses.
+pub(crate) fn is_name(seed: &str) -> bool {
+    let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
+    !host.starts_with('[') && host.contains(|char: char| !char.is_ascii_digit() && char != '.')
+}
+
+/// Returns the highest number of nodes that these seeds can stand for.
+pub(crate) fn max_initial_members(seeds: &[String]) -> usize {
+    if seeds.iter().any(|seed| is_name(seed)) { MEMBERS_MAX } else { seeds.len().max(1) }
+}
+
+/// Returns whether `seeds` lists no other node. If wiped, such a node creates a new cluster instead of rejoining.
+#[must_use]
+pub fn seedless(seeds: &[String], my_address: &str) -> bool {
+    seeds.iter().all(|seed| seed == my_address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::types::{NodeId, StoreId};
+
+    fn member(number: u128) -> Member {
+        Member {
+            node: NodeId::from_bits(number),
+            store: StoreId::from_bits(number + 100),
+            name: format!("n{number}"),
+            region: "home".into(),
+            zone: String::new(),
+            weight: 1,
+            peer_address: format!("n{number}:1"),
+            client_address: format!("n{number}:2"),
+        }
+    }
+
+    fn terms(seeds: &[&str]) -> BootstrapParams {
+        BootstrapParams {
+            cluster_name: "test".into(),
+            grid: Grid::new(8).unwrap(),
+            replicas_max: 5,
+            default_bucket: BucketSettings::default(),
+            seeds: seeds.iter().map(|seed| (*seed).to_owned()).collect(),
+            bootstrap_expect: None,
+        }
+    }
+
+    fn fresh(number: u128, seeds: &[&str]) -> ProbeResult {
+        ProbeResult::Fresh { member: member(number), seeds: terms(seeds).seeds }
+    }
+
+    #[track_caller]
+    fn assert_reason(step: &BootstrapStep, part: &str) {
+        let (BootstrapStep::Wait { why } | BootstrapStep::Refuse { why }) = step else { panic!("{step:?}") };
+        assert!(why.contains(part), "{why:?} does not say {part:?}");
+    }
+
+    const ALL: &[&str] = &["n1:1", "n2:1", "n3:1"];
+
+    #[test]
+    fn node_without_seeds_bootstraps_alone_and_serves_after_flush() {
+        let (mut node, step) = Bootstrap::start(member(1), terms(&[]), DirectoryContents::Fresh);
+        let BootstrapStep::Found(chain) = step else { panic!("{step:?}") };
+        let layout = chain.newest().clone();
+        assert_eq!(layout.members(), [member(1)]);
+        assert_eq!(node.on_probe("n2:1"), ProbeAnswer::Busy, "the layout is not sent before it is flushed");
+        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::bootstrapped(layout.clone())));
+        assert_eq!(node.on_probe("n2:1"), ProbeAnswer::Ring(Chain::bootstrapped(layout.clone())));
+        assert!(
+            single_node_warning(&layout, &[]).is_some() && single_node_warning(&layout, &["n1:1".into()]).is_none()
+        );
+    }
+
+    #[test]
+    fn first_seed_bootstraps_when_all_seeds_are_empty() {
+        let (mut node, step) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        assert_eq!(step, BootstrapStep::Probe { round: 1, seeds: vec!["n2:1".into(), "n3:1".into()] });
+        assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
+        let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
+        assert_eq!(chain.newest().members(), [member(1), member(2), member(3)]);
+    }
+
+    #[test]
+    fn first_layout_has_format_5_only_if_every_seed_can_read_it() {
+        let new = Some(Release::TRAILERS);
+        for (second, format) in [(new, 5), (Some(Release(0, 5)), 1), (None, 1)] {
+            let (mut node, _) = Bootstrap::start_with(member(1), terms(ALL), DirectoryContents::Fresh, None, new);
+            node.on_seed_release(second);
+            assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
+            node.on_seed_release(new);
+            let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
+            assert_eq!(chain.newest().encode()[0], format);
+            assert_eq!(chain.voters().len(), 3);
+        }
+    }
+
+    #[test]
+    fn bootstrap_expect_takes_the_first_ones_but_all_must_answer() {
+        let terms = BootstrapParams { bootstrap_expect: Some(2), ..terms(ALL) };
+        let (mut node, _) = Bootstrap::start(member(1), terms, DirectoryContents::Fresh);
+        assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
+        assert_reason(
+            &node.on_probe_result(1, "n3:1", ProbeResult::Silent("refused".into())),
+            "waiting for seed n3:1: refused",
+        );
+        let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
+        assert_eq!(chain.newest().members(), [member(1), member(2)]);
+    }
+
+    #[test]
+    fn answers_of_an_earlier_round_do_not_count() {
+        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        node.on_probe_result(1, "n2:1", fresh(2, ALL));
+        node.begin_round();
+        assert_reason(&node.on_probe_result(2, "n3:1", fresh(3, ALL)), "waiting for seed n2:1");
+        assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "too late");
+    }
+
+    #[test]
+    fn unmet_bootstrap_conditions_are_reported() {
+        let (mut second, _) = Bootstrap::start(member(2), terms(ALL), DirectoryContents::Fresh);
+        second.on_probe_result(1, "n1:1", fresh(1, ALL));
+        assert_reason(&second.on_probe_result(1, "n3:1", fresh(3, ALL)), "waiting for n1:1, the first");
+
+        let (mut first, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        assert_reason(&first.on_probe_result(1, "n2:1", fresh(2, &["n2:1"])), "seed lists differ: n2:1 has [n2:1]");
+
+        let (mut data, step) = Bootstrap::start(member(1), terms(&[]), DirectoryContents::DataOnly);
+        assert_reason(&step, "start with an empty one");
+        assert_reason(&data.begin_round(), "refusing to join");
+        assert_eq!(data.on_probe("n2:1"), ProbeAnswer::Busy);
+
+        let too_many = BootstrapParams { bootstrap_expect: Some(4), ..terms(&["[::1]:1", "[::2]:1", "[::3]:1"]) };
+        assert_reason(
+            &Bootstrap::start(member(1), too_many, DirectoryContents::Fresh).1,
+            "bootstrap_expect is 4, but there are 3 seeds",
+        );
+        assert_reason(&Bootstrap::start(member(1), terms(&["a:1", "a:1"]), DirectoryContents::Fresh).1, "listed twice");
+    }
+
+    #[test]
+    fn duplicate_store_id_blocks_bootstrap() {
+        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        let copy = Member { node: NodeId::from_bits(3), name: "n3".into(), peer_address: "n3:1".into(), ..member(2) };
+        node.on_probe_result(1, "n2:1", fresh(2, ALL));
+        let result = ProbeResult::Fresh { member: copy, seeds: terms(ALL).seeds };
+        assert_reason(&node.on_probe_result(1, "n3:1", result), "duplicate store id");
+    }
+
+    #[test]
+    fn listed_node_joins_from_one_reply_and_wiped_node_waits() {
+        let layout = planner::initial_layout(
+            "test",
+            Grid::default(),
+            5,
+            BucketSettings::default(),
+            (1..4).map(member).collect(),
+        )
+        .unwrap();
+        let (mut node, _) = Bootstrap::start(member(3), terms(ALL), DirectoryContents::Fresh);
+        assert_eq!(
+            node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
+            BootstrapStep::Adopt(Chain::bootstrapped(layout.clone()))
+        );
+        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::bootstrapped(layout.clone())));
+
+        // A wiped first seed must not bootstrap again, even though all seeds answer.
+        let wiped = Member { node: NodeId::from_bits(77), store: StoreId::from_bits(78), ..member(1) };
+        let (mut node, _) = Bootstrap::start(wiped.clone(), terms(ALL), DirectoryContents::Fresh);
+        assert_reason(
+            &node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
+            "The node cannot serve",
+        );
+        assert_reason(&node.on_probe_result(1, "n3:1", fresh(3, ALL)), "The node cannot serve");
+        assert_reason(
+            &Bootstrap::start(wiped, terms(ALL), DirectoryContents::Ring(Chain::bootstrapped(layout.clone()))).1,
+            "The node cannot serve",
+        );
+
+        let (mut non_member, _) = Bootstrap::start(member(9), terms(ALL), DirectoryContents::Fresh);
+        assert_reason(
+            &non_member.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout))),
+            "not a member of cluster",
+        );
+    }
+
+    #[test]
+    fn accidental_single_node_bootstrap_is_detected() {
+        let found =
+            |members| planner::initial_layout("test", Grid::default(), 5, BucketSettings::default(), members).unwrap();
+        let (alone, all) = (found(vec![member(3)]), found((1..4).map(member).collect()));
+        assert!(bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), Some("n3:1")));
+        assert!(
+            !bootstrapped_by_mistake(&all, "n3:1", alone.cluster(), Some("n3:1")),
+            "a multi-node cluster keeps serving"
+        );
+        assert!(!bootstrapped_by_mistake(&alone, "n3:1", alone.cluster(), Some("n3:1")));
+        assert!(!bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), Some("n4:1")));
+        assert!(
+            !bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), None),
+            "the other cluster does not list this node"
+        );
+    }
+
+    #[test]
+    fn seed_list_with_only_own_address_is_seedless() {
+        assert!(seedless(&[], "n1:1") && seedless(&["n1:1".into()], "n1:1"));
+        assert!(!seedless(&["n1:1".into(), "n2:1".into()], "n1:1"));
+    }
+}

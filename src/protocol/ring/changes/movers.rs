@@ -1,0 +1,161 @@
+//! The members that move data between two layouts.
+//!
+//! A *gainer* must fetch a partition, and a *departer* stops owning one. A gainer's *sources* are normally the departers,
+//! whose acks it takes over, so that each write stays on as many replicas as before. All other members are *bystanders*.
+
+use std::collections::BTreeSet;
+
+use super::change::has_same_placement;
+use super::live::{LayoutReplicaSet, replicas_of, settings_of};
+use super::sync::{must_resync, placements};
+use crate::protocol::ring::settings::exclusion::has_nothing_to_move;
+use crate::protocol::ring::{Chain, ChainView, Layout};
+use crate::protocol::types::{Bucket, PartitionId, StoreId};
+
+/// The members that a change waits for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Movers {
+    pub(crate) gainers: BTreeSet<StoreId>,
+    /// The gainers, departers, sources and leaving members.
+    pub(crate) all: BTreeSet<StoreId>,
+}
+
+impl Movers {
+    /// Returns the movers from `older` to `newer`. No data is copied from a `removed` store.
+    pub(crate) fn between(older: &Layout, newer: &Layout, removed: &BTreeSet<StoreId>) -> Self {
+        let mut movers = Self::default();
+        movers.add(older, newer, removed);
+        movers
+    }
+
+    fn add(&mut self, older: &Layout, newer: &Layout, removed: &BTreeSet<StoreId>) {
+        // A leaving member may still have hints to deliver.
+        self.all.extend(newer.leaving().map(|member| member.store));
+        if has_same_placement(older, newer) {
+            return;
+        }
+        let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
+        for bucket in stored_placements(&[older.clone(), newer.clone()]) {
+            if has_nothing_to_move(older, newer, bucket.as_ref()) {
+                continue;
+            }
+            for partition in newer.grid().partitions() {
+                if ordered_owners(older, partition, bucket.as_ref()).eq(ordered_owners(
+                    newer,
+                    partition,
+                    bucket.as_ref(),
+                )) {
+                    continue;
+                }
+                let before = replicas_of(older, partition, bucket.as_ref());
+                let after = replicas_of(newer, partition, bucket.as_ref());
+                self.all.extend(before.stores().filter(|store| !after.contains(*store)));
+                for owner in after.stores() {
+                    let Some(sources) = sources_of(&before, &after, owner, is_usable) else { continue };
+                    self.gainers.insert(owner);
+                    self.all.insert(owner);
+                    self.all.extend(sources);
+                }
+            }
+        }
+    }
+}
+
+/// Iterates over a partition's replicas and their regions, without allocating.
+fn ordered_owners<'a>(
+    layout: &'a Layout,
+    partition: PartitionId,
+    bucket: Option<&Bucket>,
+) -> impl Iterator<Item = (&'a str, StoreId)> + use<'a> {
+    let regions = layout.owners(partition, settings_of(layout, bucket));
+    regions.flat_map(move |(region, owners)| owners.iter().map(move |owner| (region, layout.member(*owner).store)))
+}
+
+/// Like [`placements`], without those that only caches use in the last layout. A cache has nothing to move.
+pub(crate) fn stored_placements(layouts: &[Layout]) -> Vec<Option<Bucket>> {
+    let mut buckets = placements(layouts);
+    buckets.retain(|bucket| layouts.last().is_some_and(|last| !settings_of(last, bucket.as_ref()).kind().is_cache()));
+    buckets
+}
+
+/// Returns the stores that `owner` of `newer` must copy from, or `None` if it keeps its copy.
+///
+/// They are the departers of its region, if the regions only swap owners and all those departers are usable. Otherwise
+/// any old owner may have a write that the gainer must take over.
+pub(super) fn sources_of(
+    older: &LayoutReplicaSet<'_>,
+    newer: &LayoutReplicaSet<'_>,
+    owner: StoreId,
+    is_usable: impl Fn(StoreId) -> bool,
+) -> Option<Vec<StoreId>> {
+    if has_same_replicas(older, newer) || older.contains(owner) && !must_resync(older, newer, owner) {
+        return None;
+    }
+    let regions = || older.regions.iter().zip(&newer.regions);
+    let only_swaps = older.regions.len() == newer.regions.len()
+        && regions().all(|(before, after)| {
+            let stays_in_region = |store: &StoreId| before.owners.contains(store) || !older.contains(*store);
+            before.region == after.region
+                && before.owners.len() == after.owners.len()
+                && after.owners.iter().all(stays_in_region)
+        });
+    let home = regions().filter(|(_, after)| after.owners.contains(&owner));
+    let departers: Vec<StoreId> =
+        home.flat_map(|(before, _)| &before.owners).copied().filter(|store| !newer.contains(*store)).collect();
+    if only_swaps && departers.iter().all(|store| is_usable(*store)) {
+        return Some(departers);
+    }
+    Some(older.stores().filter(|store| *store != owner).collect())
+}
+
+/// Returns whether the sets have the same stores in each region, in any order.
+pub(super) fn has_same_replicas(one: &LayoutReplicaSet<'_>, other: &LayoutReplicaSet<'_>) -> bool {
+    one.regions.len() == other.regions.len()
+        && one.regions.iter().zip(&other.regions).all(|(one, other)| {
+            one.region == other.region
+                && one.owners.len() == other.owners.len()
+                && one.owners.iter().all(|store| other.owners.contains(store))
+        })
+}
+
+impl Chain {
+    /// Returns the live layouts without those that have their parent's placement.
+    pub(crate) fn distinct_live(&self) -> Vec<Layout> {
+        let mut layouts = self.live().to_vec();
+        layouts.dedup_by(|later, earlier| has_same_placement(earlier, later));
+        layouts
+    }
+
+    /// Returns whether a bucket's replicas in a partition are the same in all live layouts.
+    pub(crate) fn keeps_replicas(&self, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
+        let newest = self.newest();
+        let mut others = self.live().iter().filter(|layout| !has_same_placement(layout, newest));
+        others.all(|layout| {
+            has_same_replicas(&replicas_of(layout, partition, bucket), &replicas_of(newest, partition, bucket))
+        })
+    }
+
+    /// Returns whether no stored bucket's replicas in the partition differ between the live layouts.
+    pub(crate) fn is_stable(&self, partition: PartitionId) -> bool {
+        let layouts = self.distinct_live();
+        layouts.len() == 1
+            || stored_placements(&layouts).iter().all(|bucket| self.keeps_replicas(partition, bucket.as_ref()))
+    }
+}
+
+impl ChainView<'_> {
+    /// Returns the movers to a live layout from every older one that is not fenced, since writes may use any of those
+    /// alone.
+    pub(crate) fn movers(&self, layout: &Layout) -> Movers {
+        let mut movers = Movers::default();
+        let mut previous: Option<&Layout> = None;
+        for older in self.chain.live().iter().take_while(|older| older.version() < layout.version()) {
+            if previous.is_some_and(|previous| has_same_placement(previous, older)) || self.is_fenced(older) {
+                continue;
+            }
+            movers.add(older, layout, self.chain.removed_stores());
+            previous = Some(older);
+        }
+        movers
+    }
+}

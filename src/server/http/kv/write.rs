@@ -1,0 +1,173 @@
+//! PUT, PATCH and DELETE of one object.
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use hyper::body::Incoming;
+
+use super::response::{add_value_headers, common_headers, envelope_response, insert_explain, timing, with_headers};
+use super::{ObjectResponse, accepts_envelope};
+use crate::kv::admin::LARGEST_OBJECT;
+use crate::kv::wire::{self, Envelope};
+use crate::kv::{Lifetime, SiblingView, WriteAnswer, WriteRequest};
+use crate::platform::security::tokens::Right;
+use crate::protocol::types::{Mono, ObjectId};
+use crate::server::http::access::Caller;
+use crate::server::http::api::{Api, RequestStart};
+use crate::server::http::explain::{Explained, Explanation};
+use crate::server::http::headers::{self, Headers};
+use crate::server::http::params::{self, Query};
+use crate::server::http::problem::Problem;
+use crate::server::http::{atomic, body, cache, codes, fields, response_size};
+use crate::server::listener::connections::Connection;
+
+/// A write whose body has not been received yet.
+pub(super) struct WriteHead {
+    request: WriteRequest,
+    max_body: usize,
+}
+
+/// Parses the query and headers of a write, and checks the rights that they need.
+pub(super) async fn parse_write(
+    api: &Api,
+    caller: &Caller<'_>,
+    id: ObjectId,
+    query: &Query<'_>,
+    parts: &Parts,
+    start: &mut RequestStart,
+) -> Result<WriteHead, Problem> {
+    let condition = match parts.headers.keys().any(|name| name.as_str().starts_with("if-")) {
+        true => Box::pin(atomic::condition(api, caller, &id, &parts.headers)).await?,
+        false => None,
+    };
+    let limits = api.limits_of(&id.bucket);
+    let mut options = query.write_options(&parts.headers, &limits)?;
+    options.trace = start.trace(&parts.headers);
+    // A client may send the same headers on every request, and a delete has no TTL.
+    if parts.method == Method::DELETE && parts.headers.contains_key(fields::TTL.name) {
+        options.ttl = Lifetime::Unsaid;
+    }
+    let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
+    let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
+    let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
+    let retry_age = params::retry_age(&parts.headers)?;
+    let requires_cache = cache::requires_cache(&parts.headers)?;
+    let request = WriteRequest {
+        options,
+        expires_at,
+        condition,
+        retry_age,
+        ignores_limits,
+        requires_cache,
+        ..WriteRequest::delete(id)
+    };
+    atomic::authorize_write(api, caller, &request)?;
+    // The request does not have its patch yet, because that is in the body.
+    if parts.method == Method::PATCH {
+        caller.require(Right::Read, &request.id.bucket)?;
+    }
+    let max_body = if ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
+    Ok(WriteHead { request, max_body })
+}
+
+/// Receives the body of a write, submits the write to the node, and builds the response.
+pub(super) async fn handle_write(
+    api: &Api,
+    connection: &Connection,
+    WriteHead { mut request, max_body }: WriteHead,
+    parts: Parts,
+    body: &mut Option<Incoming>,
+    started: Mono,
+) -> Result<ObjectResponse, Problem> {
+    let wants_envelope = accepts_envelope(&parts.headers);
+    let mut _body_memory = None;
+    if parts.method != Method::DELETE {
+        refuse_encodings(&parts.headers)?;
+        let body = body.take().map_or_else(Body::empty, Body::new);
+        if parts.method == Method::PATCH {
+            let (update, reservation) = body::read_update(api, &parts.headers, body, max_body).await?;
+            (request.patch, _body_memory) = (Some(update.into()), Some(reservation));
+        } else {
+            let (bytes, reservation) = body::read_value(api, &parts.headers, body, max_body).await?;
+            (request.value, _body_memory) = (Some(params::value(&parts.headers, bytes)?), Some(reservation));
+        }
+        // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
+        atomic::authorize_write(api, &Caller::authenticate(api, &parts, connection.remote, None)?, &request)?;
+    }
+    let headers = parts.headers;
+    if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
+        if request.patch.is_some() {
+            return Err(Problem::bad_parameter("Quorate-Lease does not apply to PATCH; remove it"));
+        }
+        cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
+        return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
+    }
+    let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
+    if request.returns_value() {
+        api.responses.check_not_full()?;
+    }
+    if request.retry_age.is_some() {
+        request.add_delay(api.env.clock.now().since(started));
+    }
+    let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
+    let mut reservation = api.responses.reservation();
+    reservation.force(response_size::of_write(&answer, wants_envelope));
+    let explain = Explanation::take(api, &mut answer.explain, started);
+    write_response(&id, answer, wants_envelope, has_version, headers, explain)
+}
+
+/// Rejects partial and encoded bodies. The encoding is not stored, so readers would mistake the encoded bytes for the
+/// value.
+fn refuse_encodings(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(header::CONTENT_RANGE) {
+        return Err(Problem::bad_parameter("Content-Range is not supported; send the whole value"));
+    }
+    match headers.get(header::CONTENT_ENCODING) {
+        Some(encoding) if !encoding.as_bytes().eq_ignore_ascii_case(b"identity") => {
+            let detail = "Content-Encoding is not stored; send unencoded bytes, or name the encoding in Content-Type";
+            Err(Problem::new(codes::UNSUPPORTED_ENCODING, detail))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn write_response(
+    id: &ObjectId,
+    answer: WriteAnswer,
+    wants_envelope: bool,
+    has_version: bool,
+    request: HeaderMap,
+    explain: Option<Explanation>,
+) -> Result<ObjectResponse, Problem> {
+    let WriteAnswer { context, floor, etag, sibling_count, siblings, expires_at, replayed, counted, explain: _ } =
+        answer;
+    let mut headers = common_headers(request, &floor, Some(etag), has_version, counted);
+    if let Some(context) = &context {
+        headers.text(headers::CONTEXT, &context.0);
+    }
+    if context.is_none() || sibling_count > 1 {
+        headers.numbers(headers::SIBLINGS, [u64::from(sibling_count)]);
+    }
+    if replayed {
+        headers.fixed(headers::REPLAYED, HeaderValue::from_static("true"));
+    }
+    timing(&mut headers, explain.as_ref());
+    let Some(siblings) = siblings else {
+        insert_explain(&mut headers, explain.as_ref());
+        if let Some(at) = expires_at {
+            headers.expires_at(at);
+        }
+        return Ok(with_headers(StatusCode::NO_CONTENT, headers, Bytes::new()));
+    };
+    if let ([only @ SiblingView { value: Some(value), .. }], false) = (siblings.as_slice(), wants_envelope) {
+        insert_explain(&mut headers, explain.as_ref());
+        add_value_headers(&mut headers, only);
+        return Ok(with_headers(StatusCode::OK, headers, value.bytes.clone()));
+    }
+    if let Some(at) = expires_at {
+        headers.expires_at(at);
+    }
+    let body = Envelope { context, write: Some(counted), ..Envelope::new(id, Some(etag), &siblings) };
+    envelope_response(headers, &siblings, &Explained { body, explain })
+}
