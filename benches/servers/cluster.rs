@@ -12,7 +12,7 @@ use crate::load::{self, Generator, Load};
 use crate::measurement::Measurement;
 use crate::nodes::{Nodes, POLL_INTERVAL};
 
-const READY_DEADLINE: Duration = Duration::from_secs(90);
+pub(crate) const READY_DEADLINE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,

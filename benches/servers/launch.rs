@@ -4,6 +4,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use tokio::process::Command;
+
 use crate::Result;
 use crate::client::Protocol;
 use crate::nodes::Nodes;
@@ -67,11 +69,21 @@ pub(crate) fn quorate_with_joiners(
 
 /// Runs a command of the `quorate` binary to its end.
 pub(crate) async fn command(binary: &Path, arguments: &[&str]) -> Result<()> {
-    let output = tokio::process::Command::new(binary).args(arguments).kill_on_drop(true).output().await?;
+    output(Command::new(binary).args(arguments)).await.map(drop)
+}
+
+/// Runs a command in `dir` with an empty environment, and returns its output. Spaces separate the arguments.
+pub(crate) async fn command_in(dir: &Path, binary: &Path, arguments: &str) -> Result<String> {
+    let mut command = Command::new(std::path::absolute(binary)?);
+    output(command.args(arguments.split_whitespace()).current_dir(dir).env_clear()).await
+}
+
+async fn output(command: &mut Command) -> Result<String> {
+    let output = command.kill_on_drop(true).output().await?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(format!("quorate {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)).into())
+    Err(format!("{:?} failed: {}", command.as_std(), String::from_utf8_lossy(&output.stderr)).into())
 }
 
 pub(crate) fn etcd(protocol: Protocol, first_port: u16) -> Result<Plan> {

@@ -1,10 +1,10 @@
-//! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable`, `counters`, `ranges`, `indexes`, `queries`, `batches`, `tail`, `cost` and `growth`.
+//! Benchmarks of real server processes. [`Benchmark`] lists them, and `scripts/bench NAME` runs one.
 //!
-//! They can measure any build, because they use the `quorate` library only to encode data.
+//! They can measure any build, because the nodes run from a binary and not from the `quorate` library.
 //! `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
+mod abuse;
 mod arrivals;
 mod batches;
 mod callgrind;
@@ -27,10 +27,9 @@ mod load;
 mod measurement;
 mod nodes;
 mod options;
+mod overhead;
 mod page_cache;
 mod peers;
-#[path = "../support/process.rs"]
-#[allow(dead_code, reason = "each benchmark uses a subset")]
 mod process;
 mod ranges;
 mod release;
@@ -38,6 +37,8 @@ mod report;
 mod scale;
 mod sick;
 mod tail;
+mod three_nodes;
+mod watch;
 mod ycsb;
 
 use std::path::PathBuf;
@@ -142,6 +143,14 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
+    /// Measure clients beside slow connections and under overload
+    Abuse(Options),
+    /// Measure the delay from a write to a key watcher, a feed watcher and a near cache
+    Watch(Options),
+    /// Measure the CPU per operation that TLS and tokens add
+    Security(Options),
+    /// Measure the CPU per write that a change feed adds
+    Changes(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -160,6 +169,10 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Counters(options)
         | Benchmark::Indexes(options)
         | Benchmark::Queries(options)
+        | Benchmark::Abuse(options)
+        | Benchmark::Watch(options)
+        | Benchmark::Security(options)
+        | Benchmark::Changes(options)
         | Benchmark::Ranges(options) => (options, false),
     };
     check_disk_space(match &benchmark {
@@ -169,13 +182,18 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Ranges(_)
         | Benchmark::Indexes(_)
         | Benchmark::Queries(_)
+        | Benchmark::Abuse(_)
+        | Benchmark::Watch(_)
+        | Benchmark::Security(_)
+        | Benchmark::Changes(_)
         | Benchmark::Cost { .. }
         | Benchmark::Sick { .. }
         | Benchmark::Batches { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
-    let (mut report, started) = (Report::new(options, unfiltered)?, Instant::now());
+    let mut report = Report::new(options, unfiltered)?;
+    let started = Instant::now();
     match &benchmark {
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
         Benchmark::Release { baseline, part, .. } => release::run(options, baseline, part, &mut report).await?,
@@ -194,6 +212,10 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Growth { baseline, part, .. } => {
             growth::run(options, baseline.as_deref(), part, &mut report).await?
         }
+        Benchmark::Abuse(_) => abuse::run(options, &report).await?,
+        Benchmark::Watch(_) => watch::run(options, &report).await?,
+        Benchmark::Security(_) => overhead::security(options, &report).await?,
+        Benchmark::Changes(_) => overhead::changes(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

@@ -25,12 +25,14 @@ struct Server {
     /// `None` while a benchmark keeps the node down.
     child: Option<Child>,
     arguments: String,
+    /// The number of async threads, if not the default.
+    threads: Option<usize>,
     dir: TempDir,
 }
 
 impl Server {
-    fn spawn(program: &Path, arguments: &str, files: &[(&str, String)]) -> Result<Self> {
-        let mut server = Self { child: None, arguments: arguments.into(), dir: process::scratch()? };
+    fn spawn(program: &Path, arguments: &str, files: &[(&str, String)], threads: Option<usize>) -> Result<Self> {
+        let mut server = Self { child: None, arguments: arguments.into(), threads, dir: process::scratch()? };
         for (name, text) in files {
             fs::write(server.dir.path().join(name), text)?;
         }
@@ -45,6 +47,7 @@ impl Server {
             .current_dir(&self.dir)
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .envs(self.threads.map(|threads| ("TOKIO_WORKER_THREADS", threads.to_string())))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -96,13 +99,24 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts a node for each list of arguments, in a directory with `files`, which are names and contents.
     pub(crate) fn start(program: &Path, nodes: &[String], files: &[(&str, String)]) -> Result<Self> {
-        let servers = nodes.iter().map(|arguments| Server::spawn(program, arguments, files)).collect::<Result<_>>()?;
+        Self::start_with_threads(program, nodes, files, None)
+    }
+
+    /// Like [`Nodes::start`], with a number of async threads for each Quorate node.
+    pub(crate) fn start_with_threads(
+        program: &Path,
+        nodes: &[String],
+        files: &[(&str, String)],
+        threads: Option<usize>,
+    ) -> Result<Self> {
+        let servers =
+            nodes.iter().map(|arguments| Server::spawn(program, arguments, files, threads)).collect::<Result<_>>()?;
         Ok(Self { program: program.into(), servers })
     }
 
     /// Starts a further node with an empty directory.
     pub(crate) fn add(&mut self, arguments: &str) -> Result<()> {
-        self.servers.push(Server::spawn(&self.program, arguments, &[])?);
+        self.servers.push(Server::spawn(&self.program, arguments, &[], None)?);
         Ok(())
     }
 
@@ -216,11 +230,11 @@ impl Nodes {
         eprintln!("warning: the nodes are still busy {deadline:?} after the load; further work is not counted");
     }
 
-    fn pids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         self.servers.iter().filter_map(|server| server.child.as_ref().map(Child::id))
     }
 
-    fn cpu_seconds(&self) -> f64 {
+    pub(crate) fn cpu_seconds(&self) -> f64 {
         self.pids().map(process::cpu_seconds_with_children).sum()
     }
 

@@ -3,20 +3,16 @@
 //! Three nodes run as child processes. The writer and the watcher are separate clients of different nodes. A delay
 //! counts from when the write is sent, so it includes the replicas' flush.
 
-#![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
-#![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
-
-mod support;
-
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate::{BucketHandle, Bytes, ChangeCursor, ChangeOptions, Client, Level, NearCache};
 use serde_json::json;
-use support::nodes::{AS_NODE, Cluster, NODES, run_node};
 use tokio::time::{sleep, timeout};
 
-type BenchResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use crate::Result;
+use crate::options::Options;
+use crate::report::Report;
+use crate::three_nodes::{Setup, ThreeNodes};
 
 const TARGET_P99: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,21 +21,12 @@ const GAP: Duration = Duration::from_millis(5);
 const WARM_UP: usize = 20;
 const KEY: &str = "key";
 
-fn main() -> BenchResult<ExitCode> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    if args.first().is_some_and(|first| first == AS_NODE) {
-        run_node(&args[1..])?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let samples = if args.iter().any(|argument| argument == "--quick") { 50 } else { 1000 };
-    let cluster = Cluster::start()?;
-    let is_met = support::runtime(NODES + 1)?.block_on(bench(&cluster, samples))?;
-    Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-async fn bench(cluster: &Cluster, samples: usize) -> BenchResult<bool> {
+pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
+    let samples = if options.quick { 50 } else { 1000 };
+    let cluster = ThreeNodes::start(options, Setup::default()).await?;
     let connect = |node: usize| Client::connect([format!("http://127.0.0.1:{}", cluster.ports[node])]);
-    let (writers, watchers) = (connect(0)?.without_routing(), connect(2)?.without_routing());
+    let writers = connect(0)?.without_routing();
+    let watchers = connect(2)?.without_routing();
     let buckets = [
         ("store", json!({"mode": "lww"})),
         ("cache", json!({"role": "cache"})),
@@ -50,7 +37,7 @@ async fn bench(cluster: &Cluster, samples: usize) -> BenchResult<bool> {
     }
     // Lets the settings reach every node.
     sleep(Duration::from_secs(3)).await;
-    let case = |bucket| BenchResult::Ok(Case { writer: writers.open_bucket(bucket)?.timeout(TIMEOUT), samples });
+    let case = |bucket| Result::<_>::Ok(Case { writer: writers.open_bucket(bucket)?.timeout(TIMEOUT), samples });
     println!("| Watcher | Bucket | Delay p50 | Delay p99 | The write alone, p99 | Target |\n|---|---|---|---|---|---|");
     let mut is_met = true;
     for bucket in ["store", "cache"] {
@@ -76,7 +63,8 @@ async fn bench(cluster: &Cluster, samples: usize) -> BenchResult<bool> {
         is_met &= case(bucket)?.run("Near cache, read every millisecond", bucket, next).await?;
         assert!(near.stats().hits > samples as u64, "the near cache must answer the reads between writes");
     }
-    Ok(is_met)
+    report.print(&[]);
+    if is_met { Ok(()) } else { Err("a watcher missed its target".into()) }
 }
 
 struct Case {
@@ -90,9 +78,10 @@ impl Case {
         &self,
         name: &str,
         bucket: &str,
-        mut next: impl AsyncFnMut() -> BenchResult<Option<Bytes>>,
-    ) -> BenchResult<bool> {
-        let (mut delays, mut writes) = (Vec::new(), Vec::new());
+        mut next: impl AsyncFnMut() -> Result<Option<Bytes>>,
+    ) -> Result<bool> {
+        let mut delays = Vec::new();
+        let mut writes = Vec::new();
         for sample in 0..WARM_UP + self.samples {
             let value = Bytes::from(format!("{name} {sample}"));
             let write = async {
@@ -103,7 +92,7 @@ impl Case {
             };
             let watch = async {
                 while next().await?.as_ref() != Some(&value) {}
-                BenchResult::Ok(Instant::now())
+                Result::<_>::Ok(Instant::now())
             };
             let ((sent, took), seen) = timeout(TIMEOUT, async { tokio::try_join!(write, watch) }).await??;
             delays.push(seen - sent);

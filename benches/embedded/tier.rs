@@ -3,26 +3,24 @@
 //! Six nodes in two regions run in this process, on RocksDB and loopback TCP. The two sides of each comparison run in
 //! alternating rounds, so that a change in the machine's speed affects both. See `docs/performance.md`.
 
-#![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
-#![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
-
-mod support;
-
 use std::hint::black_box;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use quorate::kv::admin::{FaultAdmin as _, FaultKind, FaultRequest};
-use quorate::replica::Reserve;
-use quorate::{BucketHandle, Bytes, Config, Level, NearCache, Node};
+use quorate::node::NodeConfig;
+use quorate::{BucketHandle, Bytes, Level, NearCache, Node};
 use serde_json::json;
 
-type BenchResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use crate::launch::{Launcher, free_ports};
+use crate::{Result, load, process};
 
+/// The region of each node.
+const REGIONS: [&str; 6] = ["eu", "eu", "eu", "us", "us", "us"];
 const KEYS: usize = 1000;
 const VALUE_BYTES: usize = 100;
 const CACHE_BYTES: u64 = 64 << 20;
@@ -31,9 +29,9 @@ const WAN_ROUND: Duration = Duration::from_secs(2);
 const WAN_ROUND_TRIP: Duration = Duration::from_millis(80);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn main() -> BenchResult<ExitCode> {
-    let rounds = if std::env::args().any(|argument| argument == "--quick") { 1 } else { 7 };
-    let rows = support::runtime(1)?.block_on(bench(rounds))?;
+pub(crate) async fn run(quick: bool) -> Result<()> {
+    let rounds = if quick { 1 } else { 7 };
+    let rows = Box::pin(measure(rounds)).await?;
     println!("| Operation | Time | Baseline | Time | Ratio | Target |\n|---|---|---|---|---|---|");
     for row in &rows {
         let Row { name, baseline, times: [ours, theirs], max_ratio } = row;
@@ -43,7 +41,7 @@ fn main() -> BenchResult<ExitCode> {
             row.ratio()
         );
     }
-    Ok(if rows.iter().all(Row::is_met) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if rows.iter().all(Row::is_met) { Ok(()) } else { Err("an operation missed its target".into()) }
 }
 
 struct Row {
@@ -64,12 +62,13 @@ impl Row {
     }
 }
 
-async fn bench(rounds: usize) -> BenchResult<Vec<Row>> {
-    let dir = support::scratch()?;
+async fn measure(rounds: usize) -> Result<Vec<Row>> {
+    let dir = process::scratch()?;
     let mut redis = Redis::start(dir.path())?;
-    let nodes = start_nodes(dir.path()).await?;
+    let launcher = Launcher::new(REGIONS.len(), NodeConfig::default())?;
+    let nodes = start_nodes(&launcher).await?;
     let keys = (0..KEYS).map(|number| format!("key-{number:08}")).collect();
-    let workload = Workload { keys, value: support::value(VALUE_BYTES).into(), rounds };
+    let workload = Workload { keys, value: load::value(VALUE_BYTES).into(), rounds };
     let cache = nodes[0].open_bucket("cache")?.timeout(TIMEOUT);
     cache.configure(json!({"role": "cache", "ttl": "1h"})).await?;
     for key in &workload.keys {
@@ -90,7 +89,7 @@ struct Workload {
 }
 
 impl Workload {
-    async fn against_moka(&self, node: &Node) -> BenchResult<Row> {
+    async fn against_moka(&self, node: &Node) -> Result<Row> {
         let near = NearCache::new(node.clone(), CACHE_BYTES, Duration::from_secs(600));
         let moka = moka::sync::Cache::new(CACHE_BYTES);
         self.keys.iter().for_each(|key| moka.insert(key.clone(), self.value.clone()));
@@ -99,7 +98,7 @@ impl Workload {
         Ok(Row { name: "Near-cache hit", baseline: "moka lookup", times, max_ratio: 2.0 })
     }
 
-    async fn against_redis(&self, cache: &BucketHandle, redis: &mut Redis) -> BenchResult<Row> {
+    async fn against_redis(&self, cache: &BucketHandle, redis: &mut Redis) -> Result<Row> {
         self.keys.iter().try_for_each(|key| redis.set(key, &self.value))?;
         let times = self.compare(cache, |key| redis.get(key).map(Some)).await?;
         Ok(Row { name: "Embedded cache hit", baseline: "Redis GET", times, max_ratio: 0.1 })
@@ -109,12 +108,13 @@ impl Workload {
     async fn compare(
         &self,
         bucket: &BucketHandle,
-        mut baseline: impl FnMut(&str) -> BenchResult<Option<Bytes>>,
-    ) -> BenchResult<[Duration; 2]> {
+        mut baseline: impl FnMut(&str) -> Result<Option<Bytes>>,
+    ) -> Result<[Duration; 2]> {
         for key in &self.keys {
             assert_eq!(bucket.get(key).await?, baseline(key)?);
         }
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..self.rounds {
             ours.push(self.time_lookups(async |key| Ok(bucket.get(key).await?)).await?);
             theirs.push(self.time_lookups(async |key| baseline(key)).await?);
@@ -122,11 +122,9 @@ impl Workload {
         Ok([percentile(ours, 50), percentile(theirs, 50)])
     }
 
-    async fn time_lookups(
-        &self,
-        mut get: impl AsyncFnMut(&str) -> BenchResult<Option<Bytes>>,
-    ) -> BenchResult<Duration> {
-        let (began, mut lookups) = (Instant::now(), 0);
+    async fn time_lookups(&self, mut get: impl AsyncFnMut(&str) -> Result<Option<Bytes>>) -> Result<Duration> {
+        let began = Instant::now();
+        let mut lookups = 0;
         while began.elapsed() < LOOKUP_ROUND {
             for key in &self.keys {
                 black_box(get(key).await?).ok_or("a cached key is missing")?;
@@ -137,11 +135,12 @@ impl Workload {
     }
 
     /// Alternates writes and reads through the `eu` nodes, pausing so that the WAN rather than the CPU is under test.
-    async fn across_wan(&self, nodes: &[Node]) -> BenchResult<[Row; 2]> {
+    async fn across_wan(&self, nodes: &[Node]) -> Result<[Row; 2]> {
         let open = |node: &Node| Ok(node.open_bucket("store")?.level(Level::LocalQuorum).timeout(TIMEOUT));
-        let stores = nodes[..3].iter().map(open).collect::<BenchResult<Vec<_>>>()?;
+        let stores = nodes[..3].iter().map(open).collect::<Result<Vec<_>>>()?;
         stores[0].configure(json!({"blind_writes": "overwrite"})).await?;
-        let (mut writes, mut reads) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+        let mut writes = [Vec::new(), Vec::new()];
+        let mut reads = [Vec::new(), Vec::new()];
         let mut requests = self.keys.iter().cycle().zip(stores.iter().cycle());
         for side in [0, 1].repeat(self.rounds) {
             let round_trip = [WAN_ROUND_TRIP, Duration::ZERO][side];
@@ -176,27 +175,16 @@ fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
     times[times.len() * percent / 100]
 }
 
-fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let sockets: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    sockets.into_iter().map(|socket| Ok(socket?.local_addr()?.port())).collect()
-}
-
-/// Starts three nodes in `eu`, then three in `us`.
-async fn start_nodes(dir: &Path) -> BenchResult<Vec<Node>> {
-    let addresses: Vec<_> = free_ports(6)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let mut config = Config::default();
-    config.node.disk_reserve = Reserve::Bytes(64 << 20);
+async fn start_nodes(launcher: &Launcher) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
-    for (index, address) in addresses.iter().enumerate() {
-        let (name, region) = (format!("node-{index}"), if index < 3 { "eu" } else { "us" });
-        let builder = Node::builder().config(config.clone()).data_dir(dir.join(&name)).name(name).region(region);
-        nodes.push(builder.advertise(address).seeds(&addresses).link_faults().start().await?);
+    for (index, region) in REGIONS.into_iter().enumerate() {
+        nodes.push(launcher.node(index)?.region(region).link_faults().start().await?);
     }
     try_join_all(nodes.iter().map(Node::wait_until_ready)).await?;
     Ok(nodes)
 }
 
-fn set_wan(nodes: &[Node], round_trip: Duration) -> BenchResult {
+fn set_wan(nodes: &[Node], round_trip: Duration) -> Result<()> {
     let (eu, us) = nodes.split_at(3);
     let ms = Some(i64::try_from(round_trip.as_millis() / 2)?);
     for node in eu {
@@ -214,7 +202,7 @@ struct Redis {
 }
 
 impl Redis {
-    fn start(dir: &Path) -> BenchResult<Self> {
+    fn start(dir: &Path) -> Result<Self> {
         let port = free_ports(1)?[0];
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]).current_dir(dir);
@@ -230,19 +218,19 @@ impl Redis {
         Ok(Self { socket, _server: server })
     }
 
-    fn set(&mut self, key: &str, value: &[u8]) -> BenchResult {
+    fn set(&mut self, key: &str, value: &[u8]) -> Result<()> {
         let value = std::str::from_utf8(value)?;
         let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}\r\n", key.len(), value.len());
         self.call(&request, "+OK\r\n".len()).map(drop)
     }
 
-    fn get(&mut self, key: &str) -> BenchResult<Bytes> {
+    fn get(&mut self, key: &str) -> Result<Bytes> {
         let header = "$\r\n".len() + VALUE_BYTES.ilog10() as usize + 1;
         let reply = self.call(&format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len()), header + VALUE_BYTES + 2)?;
         Ok(reply.slice(header..header + VALUE_BYTES))
     }
 
-    fn call(&mut self, request: &str, reply_bytes: usize) -> BenchResult<Bytes> {
+    fn call(&mut self, request: &str, reply_bytes: usize) -> Result<Bytes> {
         let mut reply = vec![0; reply_bytes];
         self.socket.write_all(request.as_bytes())?;
         self.socket.read_exact(&mut reply)?;

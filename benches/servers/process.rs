@@ -1,4 +1,6 @@
 //! Resource use of processes, read from `/proc`, and a directory for their data.
+//!
+//! CPU times have a resolution of 10 ms.
 
 use std::io;
 use std::path::PathBuf;
@@ -41,6 +43,14 @@ pub(crate) fn counter(pid: u32, file: &str, label: &str) -> Option<u64> {
 pub(crate) fn scratch() -> io::Result<tempfile::TempDir> {
     let root = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
     tempfile::Builder::new().prefix("quorate-bench-").tempdir_in(root)
+}
+
+/// Returns the async threads for each of `processes` processes: `BENCH_THREADS`, or an equal share of the cores. More
+/// threads would cause contention that nodes on separate machines do not have.
+pub(crate) fn async_threads(processes: usize) -> usize {
+    let configured = std::env::var("BENCH_THREADS").ok().and_then(|threads| threads.parse().ok());
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    configured.unwrap_or(cores / processes).max(1)
 }
 
 /// Adds two adjacent fields of `stat`, numbered from the one after the command name.

@@ -7,19 +7,18 @@
 //! This process generates the load itself, because common tools slow down when responses do. It runs on separate cores
 //! so that handling rejections takes no CPU from the nodes. See `docs/performance.md`.
 
-#![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
-#![allow(clippy::disallowed_methods, reason = "benchmarks use real time")]
-
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use support::nodes::{AS_NODE, Cluster, NODES, now, run_node};
-use support::resident;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::Result;
+use crate::options::Options;
+use crate::process::resident;
+use crate::report::Report;
+use crate::three_nodes::{NODES, Setup, ThreeNodes};
 
 /// Number of connections that send one byte at a time.
 const SLOW: usize = 1000;
@@ -34,38 +33,26 @@ const CONNECTING: Duration = Duration::from_secs(1);
 /// Targets: p99 ratio with slow clients, overload throughput as a fraction of peak, and rejection latency.
 const TARGETS: (f64, f64, Duration) = (2.0, 0.8, Duration::from_millis(100));
 
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let done = match args.first().map(String::as_str) {
-        Some(AS_NODE) => run_node(&args[1..]),
-        _ => bench(args.iter().any(|arg| arg == "--quick")),
-    };
-    if let Err(problem) = done {
-        eprintln!("error: {problem}");
-        std::process::exit(1);
-    }
-}
-
-fn bench(quick: bool) -> Result<(), String> {
+pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
     quorate::http::connections_within_files(3 * CONNECTIONS.1);
-    let (short, long) = if quick { (5, 15) } else { (15, 60) };
-    let cluster = Cluster::start()?;
+    let short = if options.quick { 5 } else { 15 };
+    let long = if options.quick { 15 } else { 60 };
+    let mut cluster = ThreeNodes::start(options, Setup::default()).await?;
     pin_to_cores(&cluster)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
-    runtime.block_on(measure_slow_clients(&cluster, short));
-    runtime.block_on(measure_closed_loop(&cluster, short));
-    runtime.block_on(overload(&cluster, short, long));
-    Ok(())
+    measure_slow_clients(&cluster, short).await;
+    measure_closed_loop(&cluster, short).await;
+    overload(&cluster, short, long).await;
+    report.print(&[]);
+    cluster.nodes.check_running()
 }
 
 /// Pins the nodes to one half of the cores and this process to the other.
-fn pin_to_cores(cluster: &Cluster) -> Result<(), String> {
+fn pin_to_cores(cluster: &ThreeNodes) -> Result<(), String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores < 2 {
         return Err("this benchmark needs at least two cores: one for the nodes and one for the clients".into());
     }
-    let theirs = cluster.pids().into_iter().map(|pid| (pid, format!("0-{}", cores / 2 - 1)));
+    let theirs = cluster.nodes.pids().map(|pid| (pid, format!("0-{}", cores / 2 - 1)));
     for (pid, cores) in theirs.chain([(std::process::id(), format!("{}-{}", cores / 2, cores - 1))]) {
         let pinned = std::process::Command::new("taskset").args(["-a", "-p", "-c", &cores, &pid.to_string()]).output();
         if !pinned.is_ok_and(|pinned| pinned.status.success()) {
@@ -115,7 +102,8 @@ async fn put(stream: &mut TcpStream, key: &str) -> Option<(u16, Duration)> {
     let request =
         format!("PUT /v1/kv/abuse/{key}?w=quorum HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{:0100}", 7);
     stream.write_all(request.as_bytes()).await.ok()?;
-    let (mut answer, mut read) = ([0; 4096], 0);
+    let mut answer = [0; 4096];
+    let mut read = 0;
     loop {
         let more = stream.read(answer.get_mut(read..)?).await.ok().filter(|more| *more > 0)?;
         read += more;
@@ -143,17 +131,17 @@ async fn client(port: u16, name: String, place: f64, clients: Clients, stats: Ar
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok();
     // Exclude connection setup from request latency.
     tokio::time::sleep(CONNECTING).await;
-    let mut due = now() + clients.every.unwrap_or_default().mul_f64(place);
+    let mut due = Instant::now() + clients.every.unwrap_or_default().mul_f64(place);
     for count in 0_u32.. {
         if let Some(every) = clients.every {
             tokio::time::sleep_until(due.into()).await;
             // Skip missed requests instead of catching up.
-            due = (due + every).max(now());
+            due = (due + every).max(Instant::now());
         }
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        let began = now();
+        let began = Instant::now();
         if stream.is_none() {
             stream = TcpStream::connect(("127.0.0.1", port)).await.ok();
         }
@@ -165,7 +153,8 @@ async fn client(port: u16, name: String, place: f64, clients: Clients, stats: Ar
         match answer {
             // Add up to a second of jitter, as Quorate's client does, to avoid synchronised retries.
             Some((_, wait)) if clients.waits && !wait.is_zero() => {
-                due = due.max(now() + wait + Duration::from_secs_f64((place + f64::from(count) * 0.618).fract()));
+                due = due
+                    .max(Instant::now() + wait + Duration::from_secs_f64((place + f64::from(count) * 0.618).fract()));
             }
             Some(_) => {}
             None => {
@@ -177,12 +166,14 @@ async fn client(port: u16, name: String, place: f64, clients: Clients, stats: Ar
 }
 
 /// Runs the clients for the given time.
-async fn load(cluster: &Cluster, clients: Clients, seconds: u64) -> Arc<LoadStats> {
+async fn load(cluster: &ThreeNodes, clients: Clients, seconds: u64) -> Arc<LoadStats> {
     static LOADS: AtomicU64 = AtomicU64::new(0);
     let load = LOADS.fetch_add(1, Ordering::Relaxed);
-    let (stats, stop) = (Arc::new(LoadStats::default()), Arc::new(AtomicBool::new(false)));
+    let stats = Arc::new(LoadStats::default());
+    let stop = Arc::new(AtomicBool::new(false));
     let tasks = (0..clients.count).map(|at| {
-        let (port, place) = (cluster.ports[at % NODES], at as f64 / clients.count as f64);
+        let port = cluster.ports[at % NODES];
+        let place = at as f64 / clients.count as f64;
         tokio::spawn(client(port, format!("{load}/{at}"), place, clients, Arc::clone(&stats), Arc::clone(&stop)))
     });
     let tasks: Vec<_> = tasks.collect();
@@ -206,7 +197,7 @@ async fn slow(port: u16) {
     }
 }
 
-async fn measure_slow_clients(cluster: &Cluster, seconds: u64) {
+async fn measure_slow_clients(cluster: &ThreeNodes, seconds: u64) {
     let calm = Clients { count: LIGHT_LOAD.0, every: Some(LIGHT_LOAD.1), waits: false };
     // Warm up caches and lazily initialised state.
     load(cluster, calm, 2).await;
@@ -215,7 +206,8 @@ async fn measure_slow_clients(cluster: &Cluster, seconds: u64) {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let concurrent_load = load(cluster, calm, seconds).await;
     slow.iter().for_each(|slow| slow.abort());
-    let (before, after) = (alone.quantile(false, 0.99), concurrent_load.quantile(false, 0.99));
+    let before = alone.quantile(false, 0.99);
+    let after = concurrent_load.quantile(false, 0.99);
     println!(
         "{SLOW} slow connections: quorum PUT p99 {after:.1?}, {before:.1?} without them, ratio {:.2} (target: \
          at most {}); {} failed, {} succeeded",
@@ -227,13 +219,13 @@ async fn measure_slow_clients(cluster: &Cluster, seconds: u64) {
 }
 
 /// Measures peak writes per second.
-async fn peak(cluster: &Cluster, seconds: u64) -> f64 {
+async fn peak(cluster: &ThreeNodes, seconds: u64) -> f64 {
     let clients = Clients { count: CONNECTIONS.0, every: None, waits: false };
     load(cluster, clients, seconds).await.done.load(Ordering::Relaxed) as f64 / seconds as f64
 }
 
 /// Measures many closed-loop clients, whose requests should queue without being rejected.
-async fn measure_closed_loop(cluster: &Cluster, seconds: u64) {
+async fn measure_closed_loop(cluster: &ThreeNodes, seconds: u64) {
     let stats = load(cluster, Clients { count: CLOSED_LOOP_CLIENTS, every: None, waits: false }, seconds).await;
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     println!(
@@ -245,11 +237,12 @@ async fn measure_closed_loop(cluster: &Cluster, seconds: u64) {
     );
 }
 
-async fn overload(cluster: &Cluster, short: u64, long: u64) {
-    let memory = || cluster.pids().into_iter().map(resident).sum::<u64>() >> 20;
+async fn overload(cluster: &ThreeNodes, short: u64, long: u64) {
+    let memory = || cluster.nodes.pids().map(resident).sum::<u64>() >> 20;
     for (paced, waits) in [(true, true), (true, false), (false, false)] {
         let before = peak(cluster, short).await;
-        let (min, max) = (memory(), Arc::new(AtomicU64::new(0)));
+        let min = memory();
+        let max = Arc::new(AtomicU64::new(0));
         let every = Duration::from_secs_f64(CONNECTIONS.1 as f64 / (3.0 * before));
         let watch = async {
             loop {
@@ -265,7 +258,9 @@ async fn overload(cluster: &Cluster, short: u64, long: u64) {
         // Peak throughput drifts, so average the measurements before and after.
         let after = peak(cluster, short).await;
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64 / long as f64;
-        let (done, refused, failed) = (count(&stats.done), count(&stats.refused), count(&stats.failed));
+        let done = count(&stats.done);
+        let refused = count(&stats.refused);
+        let failed = count(&stats.failed);
         let wanted = if paced {
             format!("{:.0} writes/s, three times the peak", 3.0 * before)
         } else {
