@@ -18,6 +18,8 @@
 //! in front of either, and a [`MockKv`] in tests. [`Builder`] adds disk storage, peers and HTTP listeners. The [`Kv`]
 //! trait underneath exposes contexts, metadata and key listing.
 
+#![warn(clippy::match_bool)]
+
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[cfg(feature = "client")]

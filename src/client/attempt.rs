@@ -120,7 +120,8 @@ impl Request {
 
 /// Returns the path for an object, with a `key_b64` parameter if the key is not safe in a URL path.
 pub(super) fn object_path(resource: &str, id: &ObjectId) -> Result<(String, Params), Error> {
-    let (bucket, key) = (id.bucket.as_str(), id.key.as_bytes());
+    let bucket = id.bucket.as_str();
+    let key = id.key.as_bytes();
     if matches!(bucket, "." | "..") {
         return Err(Error::refused(ErrorCode::BadParameter, "buckets named . or .. cannot be addressed over HTTP"));
     }
@@ -175,7 +176,7 @@ pub(super) fn write_request(
     if options.explain {
         request.param("explain", "1");
     }
-    if options.ttl != Lifetime::Unsaid {
+    if options.ttl != Lifetime::UNSPECIFIED {
         request.param("ttl", options.ttl.to_string());
     }
     if options.return_body {
@@ -268,7 +269,8 @@ pub(super) async fn send(
             Failure::NoResponse(text)
         }
     })?;
-    let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+    let status = response.status();
+    let headers = std::mem::take(response.headers_mut());
     let mut body = Vec::new();
     while let Some(chunk) =
         response.chunk().await.map_err(|error| Failure::NoResponse(format!("{endpoint}: {}", error_chain(&error))))?
@@ -392,7 +394,9 @@ fn parse_quorum_counts(answer: &SuccessResponse) -> Counted {
     let replicas = header(answer, wire::REPLICAS).unwrap_or_default();
     let mut numbers = replicas.split('/').map(|number| number.parse().unwrap_or_default());
     let mut next = || numbers.next().unwrap_or_default();
-    let (answered, needed, n) = (next(), next(), next());
+    let answered = next();
+    let needed = next();
+    let n = next();
     let layout = header(answer, wire::LAYOUT).and_then(|layout| layout.parse().ok()).unwrap_or_default();
     let sloppy = header(answer, wire::SLOPPY).and_then(|count| count.parse().ok()).unwrap_or_default();
     Counted { answered, needed, n, layout, sloppy }

@@ -28,7 +28,9 @@ impl Client {
 
     pub(crate) async fn read_snapshot(
         &self,
-        (id, member, file): (&str, &str, &str),
+        id: &str,
+        member: &str,
+        file: &str,
         offset: u64,
         length: u64,
     ) -> Result<Bytes, Error> {

@@ -115,8 +115,11 @@ impl Client {
     /// Builds the request for some operations, of which there is at least one.
     fn encode_part(&self, items: Vec<(usize, BatchItem)>) -> Result<Part, Error> {
         let first = items[0].1.id().clone();
-        let (mut operations, mut ops) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
-        let (mut explain, mut safe, mut trace) = (false, true, None);
+        let mut operations = Vec::with_capacity(items.len());
+        let mut ops = Vec::with_capacity(items.len());
+        let mut explain = false;
+        let mut safe = true;
+        let mut trace = None;
         let mut oldest_retry = None;
         for (position, mut item) in items {
             operations.push((position, matches!(item, BatchItem::Read(..))));
@@ -158,7 +161,8 @@ impl Client {
     async fn send_part(&self, part: &Part, budget: Duration) -> Result<Vec<BatchResult>, Error> {
         let response = self.execute(Route::Owners(&part.first), part.request.clone(), budget, part.safe, true).await?;
         let Results { results } = decode_json(&response)?;
-        let (returned, sent) = (results.len(), part.operations.len());
+        let returned = results.len();
+        let sent = part.operations.len();
         if returned != sent {
             let detail = format!("the server returned {returned} results for {sent} operations");
             return Err(Error::new(ErrorCode::Internal, Outcome::Unknown, detail));

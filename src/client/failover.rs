@@ -72,7 +72,8 @@ impl Client {
         let start = env.clock.now();
         let left = |budget: Duration| budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
         let send = |at: usize, began: Mono, (time, grace): (Duration, Duration), is_retry: bool| {
-            let (target, request) = (&targets[at], &request);
+            let target = &targets[at];
+            let request = &request;
             let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
             async move {
                 let age = || request.retry_age.unwrap_or_default().saturating_add(env.clock.now().since(called));
@@ -83,7 +84,8 @@ impl Client {
         };
         let mut retry = Retry::new(safe, config.max_attempts);
         let reads = request.method == Method::GET;
-        let (mut started, mut in_flight) = (0_usize, FuturesUnordered::new());
+        let mut started = 0_usize;
+        let mut in_flight = FuturesUnordered::new();
         let mut pending: Vec<(usize, Mono)> = Vec::new();
         let mut probe = if reads && request.wait.is_zero() { self.latency_probe(&targets, start) } else { None };
         // The latest attempt's target, and a future that completes if it is frozen.

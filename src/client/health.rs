@@ -74,7 +74,8 @@ impl Health {
             .map(|offset| (states.probe_target + offset) % count)
             .find(|at| *at != first && !states.in_backoff(*at, now))?;
         if found != states.probe_target {
-            (states.probe_target, states.wins) = (found, 0);
+            states.probe_target = found;
+            states.wins = 0;
         }
         Some(found)
     }
@@ -85,14 +86,16 @@ impl Health {
         states.backoffs[index] = (0, now);
         states.wins += 1;
         if states.wins >= WINS_TO_SWITCH {
-            (states.preferred, states.wins) = (index, 0);
+            states.preferred = index;
+            states.wins = 0;
         }
     }
 
     /// Records that the probed endpoint was slower, and moves on to the next one.
     pub(super) fn record_probe_loss(&self, index: usize) {
         let mut states = self.lock();
-        (states.probe_target, states.wins) = ((index + 1) % states.backoffs.len(), 0);
+        states.probe_target = (index + 1) % states.backoffs.len();
+        states.wins = 0;
     }
 
     /// Records that an endpoint was the first to respond, which makes it preferred.

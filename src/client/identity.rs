@@ -42,7 +42,8 @@ impl Client {
     /// Makes admin requests fail unless the admin endpoint leads to the member `name` of `cluster`.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the CLI discovers addresses"))]
     pub(crate) fn expect_member(&self, cluster: &str, name: &str) {
-        let (cluster, name) = (cluster.to_owned(), name.to_owned());
+        let cluster = cluster.to_owned();
+        let name = name.to_owned();
         self.inner.expected.get_or_init(|| ExpectedMember { cluster, name, confirmed: AtomicBool::new(false) });
     }
 

@@ -49,7 +49,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiting_requests_share_probes_and_learn_of_a_freeze_within_a_second() {
-        let (env, liveness, probes) = (Env::real(), Liveness::default(), Cell::new(0));
+        let env = Env::real();
+        let liveness = Liveness::default();
+        let probes = Cell::new(0);
         let second = Duration::from_secs(1);
         let frozen = (0..50).map(|_| {
             liveness.until_frozen(&env, PROBE_DELAY, || {

@@ -213,7 +213,8 @@ impl Client {
         http: reqwest::ClientBuilder,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, ClientError> {
-        let (nodes, admin) = (parse_endpoints(&config.endpoints)?, parse_endpoints(&config.admin_endpoints)?);
+        let nodes = parse_endpoints(&config.endpoints)?;
+        let admin = parse_endpoints(&config.admin_endpoints)?;
         if nodes.is_empty() {
             return Err(ClientError::NoEndpoint);
         }

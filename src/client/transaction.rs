@@ -24,7 +24,8 @@ pub(super) async fn send(client: &Client, transaction: TransactionRequest) -> Re
     }
     request.json(serde_json::to_vec(&TransactionDocument::of(&transaction)).unwrap_or_default());
     let first = transaction.written().next();
-    let (route, is_safe) = (first.as_ref().map_or(Route::AnyNode, Route::Owners), key.is_some() || first.is_none());
+    let route = first.as_ref().map_or(Route::AnyNode, Route::Owners);
+    let is_safe = key.is_some() || first.is_none();
     let response = client.execute(route, request, transaction.timeout, is_safe, true).await.map_err(|error| {
         // The receipt of a failed condition also keeps an earlier attempt from applying.
         let is_settled = first.is_none() || is_safe && error.failed_condition().is_some();

@@ -54,7 +54,8 @@ pub(crate) trait AtomicKv: Send + Sync {
     /// Calls `evaluate` until it lacks no page. Returns `false` if one cannot be had, in which case a transaction must do it.
     fn with_pages<'a>(
         &'a self,
-        request: (&'a Bucket, Duration),
+        bucket: &'a Bucket,
+        timeout: Duration,
         is_heavy: bool,
         evaluate: &'a mut (dyn FnMut(&Pages) + Send),
     ) -> BoxFuture<'a, bool>;
@@ -184,7 +185,7 @@ impl WriteRequest {
         }
         let expiry = match (expires_at, options.ttl) {
             (Some(at), _) => Expiry::At(*at),
-            (None, Lifetime::Unsaid) if patch.is_some() => Expiry::Keep,
+            (None, Lifetime::UNSPECIFIED) if patch.is_some() => Expiry::Keep,
             (None, ttl) => ttl.within(rules.ttl).map_or(Expiry::Never, Expiry::After),
         };
         let action = match (patch, value.clone()) {
@@ -285,7 +286,8 @@ fn sibling_view(value: Value, version: Version, written_at: Wall, expires_at: Op
 impl Applied {
     /// Builds the response to a read.
     pub(crate) fn into_read_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
-        let (context, version) = (context_of(&self), self.version);
+        let context = context_of(&self);
+        let version = self.version;
         let view = |entry @ Entry { written_at, expires_at, .. }| {
             sibling_view(value_of(entry), version, written_at, expires_at)
         };
@@ -312,9 +314,10 @@ pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &App
     let invalid = |detail: String, reason| Error::refused(ErrorCode::BadParameter, detail).with_reason(reason);
     match rejection {
         Rejection::ConditionFailed => {
-            let detail = match applied.exists {
-                true => format!("the condition does not hold: {id} has version {}", applied.version),
-                false => format!("the condition does not hold: {id} has no value"),
+            let detail = if applied.exists {
+                format!("the condition does not hold: {id} has version {}", applied.version)
+            } else {
+                format!("the condition does not hold: {id} has no value")
             };
             let context = Some(Box::new(context_of(applied)));
             Error { context, ..Error::refused(ErrorCode::PreconditionFailed, detail) }

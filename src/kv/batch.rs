@@ -472,7 +472,8 @@ mod tests {
         let done = run(&kv, operations).await;
         let refused =
             |done: &&BatchResult| matches!(done, BatchResult::Read(Err(error)) if error.code == ErrorCode::Overloaded);
-        let (full, read) = (done.iter().filter(refused).count(), MAX_RETURNED_BYTES >> 20);
+        let full = done.iter().filter(refused).count();
+        let read = MAX_RETURNED_BYTES >> 20;
         assert!((60 - read - window::NARROW..=60 - read).contains(&full), "{full} were refused");
         assert!(matches!(done[60], BatchResult::Wrote(Ok(_))));
     }

@@ -99,7 +99,7 @@ pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_byte
 
 /// Rejects a fixed expiry time that is too far ahead or comes with a TTL.
 pub(crate) fn check_expiry(expires_at: Wall, ttl: Lifetime, now: Wall) -> Result<(), Error> {
-    let detail = if ttl != Lifetime::Unsaid {
+    let detail = if ttl != Lifetime::UNSPECIFIED {
         "expires_at conflicts with ttl; send only one of them".to_owned()
     } else if expires_at > now + LONGEST_TTL {
         format!("expires_at must be at most {} from now", Lifetime::For(LONGEST_TTL))
@@ -119,7 +119,7 @@ pub(crate) fn requested_lifetime(ttl: Lifetime, expires_at: Option<Wall>) -> Lif
 fn check_ttl(ttl: Lifetime, deletes: bool) -> Result<(), Error> {
     let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
     match ttl {
-        Lifetime::Unsaid => Ok(()),
+        Lifetime::UNSPECIFIED => Ok(()),
         _ if deletes => refused(
             "a delete cannot have a time to live, because its tombstone must reach every owner; omit ttl".into(),
         ),
@@ -200,7 +200,7 @@ pub fn request_of(
                 hash_part(&mut hasher, value.as_bytes());
             }
             // The TTL is a single part, so it cannot collide with metadata, which comes in pairs.
-            if ttl != Lifetime::Unsaid {
+            if ttl != Lifetime::UNSPECIFIED {
                 hash_part(&mut hasher, ttl.to_string().as_bytes());
             }
         }

@@ -93,7 +93,8 @@ impl BucketDefaults {
         };
         // A write with a context is safe under any policy, including one that this version does not know.
         let blind_writes = parse_blind_writes(&view.blind_writes).unwrap_or(BlindWrites::Reject);
-        let (r, w) = (level(&view.r)?, level(&view.w)?);
+        let r = level(&view.r)?;
+        let w = level(&view.w)?;
         let rules = BucketRules { r, w, blind_writes, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();

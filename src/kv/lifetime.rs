@@ -26,6 +26,9 @@ pub enum Lifetime {
 }
 
 impl Lifetime {
+    /// The client gave no TTL.
+    pub(crate) const UNSPECIFIED: Self = Self::Unsaid;
+
     /// Returns the effective TTL given the bucket's default. `None` means no expiry.
     #[must_use]
     pub fn within(self, bucket: Option<Duration>) -> Option<Duration> {
@@ -92,9 +95,10 @@ mod tests {
 
     #[test]
     fn request_ttl_overrides_bucket_default() {
-        let (hour, day) = (Duration::from_secs(3600), Duration::from_secs(86_400));
-        assert_eq!(Lifetime::Unsaid.within(Some(day)), Some(day));
-        assert_eq!(Lifetime::Unsaid.within(None), None);
+        let hour = Duration::from_secs(3600);
+        let day = Duration::from_secs(86_400);
+        assert_eq!(Lifetime::UNSPECIFIED.within(Some(day)), Some(day));
+        assert_eq!(Lifetime::UNSPECIFIED.within(None), None);
         assert_eq!(Lifetime::Forever.within(Some(day)), None);
         assert_eq!(Lifetime::For(hour).within(Some(day)), Some(hour));
     }

@@ -16,7 +16,8 @@ use crate::protocol::types::{ObjectId, Wall};
 impl WriteRequest {
     /// Validates the request and converts it to a command under the bucket's rules.
     pub(crate) fn to_command(&self, data_type: DataType, rules: &BucketRules) -> Result<Command, Error> {
-        let (bucket, mode) = (&self.id.bucket, data_type.name());
+        let bucket = &self.id.bucket;
+        let mode = data_type.name();
         if self.value.is_some() {
             let example = data_type.example_update();
             let detail = format!("bucket {bucket} has mode={mode}, so it refuses PUT; send a PATCH such as {example}");
@@ -40,7 +41,7 @@ impl WriteRequest {
         }
         Ok(Command {
             data_type,
-            keeps_expiry: self.options.ttl == Lifetime::Unsaid && self.expires_at.is_none(),
+            keeps_expiry: self.options.ttl == Lifetime::UNSPECIFIED && self.expires_at.is_none(),
             deletes_if_empty: update.deletes_if_empty,
             max_value: rules.max_value,
             ignores_limits: self.ignores_limits,
@@ -95,7 +96,8 @@ impl WriteRequest {
 
 /// Returns the value of a counter, set or map as its only sibling.
 pub(super) fn view(state: &State<'_>) -> SiblingView {
-    let ((dot, written_at), content_type) = (state.newest, Some("application/json".to_owned()));
+    let (dot, written_at) = state.newest;
+    let content_type = Some("application/json".to_owned());
     let value = Some(Value { content_type, ..state.to_json().into() });
     SiblingView { dot, value, written_at, expires_at: state.lifetime.and_then(|lifetime| lifetime.expires_at) }
 }
@@ -107,9 +109,10 @@ pub(crate) fn tokens_of(
     generation: u64,
     object: &Object,
 ) -> (ContextToken, FloorToken) {
-    let (context, floor) = match object.is_mergeable() {
-        true => keys.sign_each(id, generation, &client_context(object), &session_floor(object)),
-        false => keys.sign_both(id, generation, object.context()),
+    let (context, floor) = if object.is_mergeable() {
+        keys.sign_each(id, generation, &client_context(object), &session_floor(object))
+    } else {
+        keys.sign_both(id, generation, object.context())
     };
     (ContextToken(context), FloorToken(floor))
 }

@@ -210,7 +210,7 @@ impl Default for WriteOptions {
             timeout: Duration::from_secs(1),
             context: None,
             idempotency_key: None,
-            ttl: Lifetime::Unsaid,
+            ttl: Lifetime::UNSPECIFIED,
             return_body: false,
             explain: false,
             sloppy: false,

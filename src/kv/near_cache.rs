@@ -198,9 +198,12 @@ impl NearCache {
             return hit(&entry);
         }
         let arrived = clock.now();
-        let decide = |_: &ObjectId, entry: &mut Arc<Entry>| match self.satisfies(entry, &options) {
-            true => EntryAction::Retain(Arc::clone(entry)),
-            false => EntryAction::ReplaceWithGuard,
+        let decide = |_: &ObjectId, entry: &mut Arc<Entry>| {
+            if self.satisfies(entry, &options) {
+                EntryAction::Retain(Arc::clone(entry))
+            } else {
+                EntryAction::ReplaceWithGuard
+            }
         };
         let lookup = tokio::select! {
             biased;

@@ -239,7 +239,8 @@ impl<K: Kv> Session<K> {
     ) -> Result<CacheRead, Error> {
         let entry = self.entry(&id);
         let tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::ReadTimeout).await?;
-        let (before, floor) = (tokens.floor.clone(), tokens.floor_with(options.floor.clone()));
+        let before = tokens.floor.clone();
+        let floor = tokens.floor_with(options.floor.clone());
         drop(tokens);
         let read = cache.read_or(id.clone(), ReadOptions { floor, ..options.clone() }, OnMiss::Lease).await?;
         if read.lease.is_some() || read.status.is_some_and(|status| status.outcome == CacheOutcome::Pending) {
@@ -267,7 +268,8 @@ impl<K: Kv> Session<K> {
 
     async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         let needs_context = self.keeps_contexts && !request.is_atomic();
-        let (entry, options) = (self.entry(&request.id), &mut request.options);
+        let entry = self.entry(&request.id);
+        let options = &mut request.options;
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::WriteTimeout).await?;
         options.floor = tokens.floor_with(options.floor.take());
         if needs_context && options.context.is_none() {
@@ -403,7 +405,8 @@ mod tests {
     #[tokio::test]
     async fn a_session_reads_its_own_writes_and_another_one_may_not() {
         let kv = lagging();
-        let (mine, yours) = (Session::new(Arc::clone(&kv)), Session::new(kv));
+        let mine = Session::new(Arc::clone(&kv));
+        let yours = Session::new(kv);
         put(&mine, "a", "1").await;
         assert_eq!((values(&mine, "a").await, values(&yours, "a").await), (1, 0));
         assert_eq!(values(&mine, "b").await, 0, "other objects are unaffected");
@@ -412,7 +415,8 @@ mod tests {
     #[tokio::test]
     async fn session_reads_are_monotonic() {
         let kv = lagging();
-        let (mine, yours) = (Session::new(Arc::clone(&kv)), Session::new(kv));
+        let mine = Session::new(Arc::clone(&kv));
+        let yours = Session::new(kv);
         put(&yours, "a", "1").await;
         assert_eq!(mine.get(id("a"), ReadOptions::default()).await.unwrap().siblings.len(), 1, "at quorum");
         assert_eq!(values(&mine, "a").await, 1, "later reads at level one are as new");
@@ -451,7 +455,8 @@ mod tests {
     #[tokio::test]
     async fn a_session_that_keeps_contexts_replaces_what_it_read() {
         let kv = Arc::new(MockKv::default());
-        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).with_context_tracking());
+        let plain = Session::new(Arc::clone(&kv));
+        let keeping = Session::new(Arc::clone(&kv)).with_context_tracking();
         put(&plain, "a", "1").await;
         put(&plain, "a", "2").await;
         assert_eq!(values(&keeping, "a").await, 2);
@@ -470,7 +475,8 @@ mod tests {
     #[tokio::test]
     async fn context_keeping_session_rejects_blind_deletes() {
         let kv = Arc::new(MockKv::default());
-        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).with_context_tracking());
+        let plain = Session::new(Arc::clone(&kv));
+        let keeping = Session::new(Arc::clone(&kv)).with_context_tracking();
         put(&plain, "a", "1").await;
         let refused = keeping.delete(id("a"), WriteOptions::default()).await.unwrap_err();
         assert_eq!((refused.code, refused.outcome), (ErrorCode::ContextRequired, Outcome::NotApplied));
@@ -487,7 +493,8 @@ mod tests {
     #[tokio::test]
     async fn caller_floor_is_combined_with_session_floor() {
         let kv = Arc::new(MockKv::default());
-        let (mine, yours) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)));
+        let mine = Session::new(Arc::clone(&kv));
+        let yours = Session::new(Arc::clone(&kv));
         put(&mine, "a", "1").await;
         kv.lag(&id("a"));
         // The session still reads its own write if the caller supplied an older floor.

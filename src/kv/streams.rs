@@ -116,7 +116,9 @@ impl<R: Reader> Retrying<R> {
             }
             match self.reader.request().await {
                 Ok(item) => {
-                    (self.has_started, self.failures, failing_since) = (true, 0, None);
+                    self.has_started = true;
+                    self.failures = 0;
+                    failing_since = None;
                     if let Some(item) = item {
                         return Ok(item);
                     }

@@ -182,9 +182,11 @@ impl NodeState {
         let in_doubt = !self.replica.health().unsynced().is_empty();
         let pauses = self.worker_registry.all().iter().any(repair::Worker::is_paused);
         let hints_full = self.replica.hints().is_full();
-        let (silent, busy) = (self.layout_manager.is_voting_suspended(), self.busy.load(Ordering::Acquire));
+        let silent = self.layout_manager.is_voting_suspended();
+        let busy = self.busy.load(Ordering::Acquire);
         // `owes` (pending hints) is filled in separately for each peer.
-        let (owes, catching_up) = (false, self.peers.has_incoming_hints());
+        let owes = false;
+        let catching_up = self.peers.has_incoming_hints();
         let flags = PeerFlags {
             mints_not: writes_blocked,
             read_only,

@@ -35,14 +35,16 @@ impl RedisPort {
 /// Creates a listener. Its connections share waiters and scripts.
 #[must_use]
 pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
-    let (env, metrics) = (node.env(), node.metrics());
-    let budgets = (Arc::default(), ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics)));
+    let env = node.env();
+    let metrics = node.metrics();
+    let responses = ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics));
     let limits = RequestLimits::default().into();
     let server = Server::start(
         super::lifecycle::listeners::redis_services(node),
         options,
         limits,
-        budgets,
+        Arc::default(),
+        responses,
         Arc::clone(metrics),
         env.clone(),
     );
@@ -51,7 +53,8 @@ pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
 
 /// Counts the pages and heads of a bucket's collections, at quorum.
 pub async fn count_pages(node: &Node, bucket: &Bucket) -> Result<usize, Error> {
-    let (mut count, mut after) = (0, Some(bytes::Bytes::new()));
+    let mut count = 0;
+    let mut after = Some(bytes::Bytes::new());
     while let Some(from) = after {
         let plan = ListPlan {
             bucket: bucket.hidden(),

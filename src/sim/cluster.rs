@@ -112,9 +112,15 @@ impl Setup {
     /// Creates a setup with `nodes` machines, N = 3, 16 partitions and flushed writes.
     #[must_use]
     pub fn new(seed: u64, nodes: usize) -> Self {
-        let (rare, wraps) = (rare::Chances::new(), NodeWrappers::default());
-        let (partitions, durability, auto_join, expect) = (16, Durability::Flush, true, None);
-        let (linger, hints, lag) = (None, true, 0.05);
+        let rare = rare::Chances::new();
+        let wraps = NodeWrappers::default();
+        let partitions = 16;
+        let durability = Durability::Flush;
+        let auto_join = true;
+        let expect = None;
+        let linger = None;
+        let hints = true;
+        let lag = 0.05;
         Self { seed, nodes, n: 3, partitions, durability, auto_join, expect, hints, linger, lag, rare, wraps }
     }
 }
@@ -194,8 +200,10 @@ impl Cluster {
         let net_tasks = Tasks::default();
         let net = SimNet::new(time, seed(&setup, "net", 0), Link::default(), &net_tasks);
         let seeds = (0..setup.nodes).map(address).collect();
-        let (machines, tally, forced, rare_paths_disabled) =
-            (Mutex::default(), Mutex::default(), Arc::default(), Arc::default());
+        let machines = Mutex::default();
+        let tally = Mutex::default();
+        let forced = Arc::default();
+        let rare_paths_disabled = Arc::default();
         let nodes = setup.nodes;
         let this = Self {
             inner: Arc::new(Inner {
@@ -427,7 +435,8 @@ impl Cluster {
         let entropy = Entropy::seeded(seed);
         let mut chances = self.inner.setup.rare.clone();
         chances.insert(rare::LAG, self.inner.setup.lag);
-        let (forced, calm) = (Arc::clone(&self.inner.forced), Arc::clone(&self.inner.rare_paths_disabled));
+        let forced = Arc::clone(&self.inner.forced);
+        let calm = Arc::clone(&self.inner.rare_paths_disabled);
         let decide = move |name: &'static str| {
             assert!(rare::is_known(name), "unknown rare path {name:?}; add it to rare::PATHS");
             if name != rare::LAG && calm.load(Ordering::Acquire) {
@@ -556,7 +565,8 @@ impl Cluster {
                 let text = |side: Vec<(usize, &String)>| -> Vec<String> {
                     side.into_iter().map(|(_, name)| name.clone()).collect()
                 };
-                let (near, far) = (text(near), text(far));
+                let near = text(near);
+                let far = text(far);
                 let near: Vec<&str> = near.iter().map(String::as_str).collect();
                 let far: Vec<&str> = far.iter().map(String::as_str).collect();
                 net.partition(&near, &far);

@@ -114,7 +114,9 @@ impl Options {
         profile.every = Duration::from_millis(150 + entropy.below(600));
         let think = Duration::from_millis(100 + entropy.below(500));
         let lag = if entropy.chance(0.3) { 0.5 } else { 0.05 };
-        let (mut rare, wraps, variety) = (rare::choose(&entropy), NodeWrappers::default(), RunScenario::Members);
+        let mut rare = rare::choose(&entropy);
+        let wraps = NodeWrappers::default();
+        let variety = RunScenario::Members;
         if seed % 4 == 3 {
             rare.insert(crate::platform::env::unstable::NO_SHORT_READ_PATH, 1.0);
         }
@@ -161,7 +163,8 @@ impl Options {
                 // guarantees. Some machines are added later; faults aimed at a missing machine are skipped.
                 let entropy = Entropy::seeded(seed ^ 0x6d61_6368_696e_6573);
                 options.nodes = 5 + usize::try_from(entropy.below(MACHINES as u64 - 4)).unwrap_or(0);
-                let (every, machines) = (options.profile.every, MACHINES.min(options.nodes + 2));
+                let every = options.profile.every;
+                let machines = MACHINES.min(options.nodes + 2);
                 options.profile = Profile { every, ..Profile::quorum(machines, 3, length) };
                 for kind in [SimFaultKind::Wipe, SimFaultKind::RollBack, SimFaultKind::DiskDamage] {
                     options.profile.kinds.remove(&kind);
@@ -307,10 +310,12 @@ async fn drive(time: SimTime, options: Options, batching_clients: u32) -> Report
     let mut schedule = Schedule::generate(seed, &options.profile);
     let unflushed_acks = options.durability == Durability::Os;
     let layouts = options.variety.has_layout_churn();
-    match unflushed_acks {
-        true if layouts => replace_power_cuts_with_kills(&mut schedule),
-        true => confine_data_loss_to_first_node(&mut schedule),
-        false => {}
+    if unflushed_acks {
+        if layouts {
+            replace_power_cuts_with_kills(&mut schedule)
+        } else {
+            confine_data_loss_to_first_node(&mut schedule)
+        }
     }
     let setup = Setup {
         durability: options.durability,
@@ -328,19 +333,23 @@ async fn drive(time: SimTime, options: Options, batching_clients: u32) -> Report
     if layouts {
         let latest = Bucket::new("latest").expect("the bucket name is valid");
         create_lww_bucket(&cluster, &latest).await;
-        (runner.latest, runner.words) = (Some(latest), true);
+        runner.latest = Some(latest);
+        runner.words = true;
     }
-    let (started_at, tasks) = (time.now(), Tasks::default());
+    let started_at = time.now();
+    let tasks = Tasks::default();
     let mut all_done = spawn_clients(&options, batching_clients, &schedule, &runner, &tasks);
     let backs = RollbackLog::new(&cluster, &tasks);
     let (moved, mut moves) = tokio::sync::mpsc::channel::<ChurnStats>(1);
     if layouts {
-        let (cluster, backs, length) = (cluster.clone(), backs.clone(), options.length);
+        let cluster = cluster.clone();
+        let backs = backs.clone();
+        let length = options.length;
         let after = if options.variety == RunScenario::Everything { ChurnFocus::Copies } else { ChurnFocus::Layouts };
         let buckets: Vec<Bucket> = runner.latest.iter().cloned().chain([runner.bucket.clone()]).collect();
         tasks.spawn(async move {
             // The receiver is gone if the run ended early.
-            let _ = moved.send(churn(&cluster, (seed, after), length, &buckets, &backs).await).await;
+            let _ = moved.send(churn(&cluster, seed, after, length, &buckets, &backs).await).await;
         });
     }
     for event in &schedule.events {
@@ -460,11 +469,13 @@ fn spawn_clients(
     );
     let (done, all_done) = tokio::sync::mpsc::channel::<()>(1);
     for (client, steps) in (0..).zip(plan.clients) {
-        let (runner, done) = (runner.clone(), done.clone());
+        let runner = runner.clone();
+        let done = done.clone();
         tasks.spawn(async move {
-            match client < batching_clients {
-                true => runner.batching_client(client, &steps).await,
-                false => runner.client(client, &steps).await,
+            if client < batching_clients {
+                runner.batching_client(client, &steps).await
+            } else {
+                runner.client(client, &steps).await
             }
             drop(done);
         });

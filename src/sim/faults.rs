@@ -440,8 +440,8 @@ impl Nemesis<'_> {
                 }
             }
             SimFaultKind::DiskSlow => {
-                let (node, stall) =
-                    (self.random_index(self.profile.nodes), self.random_duration(Duration::from_millis(800)));
+                let node = self.random_index(self.profile.nodes);
+                let stall = self.random_duration(Duration::from_millis(800));
                 // One in four is a hung disk. A flush takes at least half of `stall`, so none ends during the fault.
                 let stall = if stall.subsec_micros().is_multiple_of(4) { 2 * time } else { stall };
                 self.add(at, SimFault::DiskSlow { node, stall });
@@ -504,8 +504,8 @@ impl Nemesis<'_> {
     /// Rolls a node back to a backup from its previous clean stop. A peer that has been away since then cannot detect
     /// this.
     fn roll_back_to_previous_run(&mut self, at: Duration, time: Duration) {
-        let (stopped, dead) =
-            (self.random_duration(Duration::from_secs(1)), self.random_duration(Duration::from_secs(2)));
+        let stopped = self.random_duration(Duration::from_secs(1));
+        let dead = self.random_duration(Duration::from_secs(2));
         let Some(node) = self.pick_victim(at, stopped + time + dead, true) else { return };
         let death = if self.entropy.chance(0.5) { CrashKind::Killed } else { CrashKind::PowerCut };
         self.add(at, SimFault::Stop { node });
@@ -581,8 +581,11 @@ mod tests {
 
     /// Replays a schedule and lists the events that are inconsistent or exceed the profile's limits.
     fn schedule_errors(events: &[Event], profile: &Profile) -> Vec<String> {
-        let (mut dead, mut stopped, mut faulty, mut wiped, mut lossy) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut dead = BTreeSet::new();
+        let mut stopped = BTreeSet::new();
+        let mut faulty = BTreeSet::new();
+        let mut wiped = BTreeSet::new();
+        let mut lossy = BTreeSet::new();
         let mut problems = Vec::new();
         let mut check = |fine: bool, event: &Event| {
             if !fine {

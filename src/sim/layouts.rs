@@ -129,7 +129,8 @@ pub struct ChurnStats {
 /// Randomly changes the layout and the replication factor of `buckets` for `length` of simulated time.
 pub async fn churn(
     cluster: &Cluster,
-    (seed, after): (u64, ChurnFocus),
+    seed: u64,
+    after: ChurnFocus,
     length: Duration,
     buckets: &[Bucket],
     rollback_log: &RollbackLog,
@@ -622,7 +623,8 @@ impl Churn {
 
     /// Stops a member, backs up its directory and restarts it. Returns whether the backup was taken.
     async fn back_up(&mut self, machine: usize, store: StoreId) -> bool {
-        let (cluster, time) = (self.cluster.clone(), self.cluster.time());
+        let cluster = self.cluster.clone();
+        let time = self.cluster.time();
         let stopped = cluster.stop(machine).await.is_ok();
         if stopped {
             self.rollback_log.copied(machine);
@@ -636,7 +638,8 @@ impl Churn {
 
     /// Kills a node and restarts it from its backup.
     async fn restart_from_backup(&mut self, machine: usize) {
-        let (cluster, time) = (self.cluster.clone(), self.cluster.time());
+        let cluster = self.cluster.clone();
+        let time = self.cluster.time();
         cluster.crash(machine, CrashKind::Killed);
         self.rollback_log.record_rollback(machine);
         cluster.disk(machine, |disk| disk.roll_back());

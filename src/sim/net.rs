@@ -374,7 +374,8 @@ impl SimNet {
     }
 
     fn enqueue(&self, fabric: &mut Fabric, link: &Link, parcel: Packet) {
-        let (min, max) = (micros(link.delay_min), micros(link.delay_max));
+        let min = micros(link.delay_min);
+        let max = micros(link.delay_max);
         let mut at = self.0.time.now() + min + self.below(max.saturating_sub(min) + 1);
         if self.chance(link.reorder) {
             fabric.stats.late += 1;

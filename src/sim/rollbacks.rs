@@ -79,7 +79,8 @@ impl RollbackLog {
 
     /// Records that the machine's directory was just restored from its backup, and polls until the node detects it.
     pub fn record_rollback(&self, machine: usize) {
-        let (back, live_now) = (self.clock.now().0, live(&self.cluster));
+        let back = self.clock.now().0;
+        let live_now = live(&self.cluster);
         let name = format!("n{machine}");
         let store = live_now
             .iter()

@@ -205,7 +205,8 @@ impl SimClock {
     fn change(&self, update: impl FnOnce(&mut ClockState)) {
         let now = self.time.now();
         let mut state = self.state.lock();
-        (state.wall_micros, state.since) = (state.wall(now), now);
+        state.wall_micros = state.wall(now);
+        state.since = now;
         update(&mut state);
     }
 }
@@ -225,7 +226,8 @@ impl Clock for SimClock {
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        let (clock, until) = (self.time, self.time.now().saturating_add(micros(time)));
+        let clock = self.time;
+        let until = self.time.now().saturating_add(micros(time));
         let mut paused = self.paused.subscribe();
         Box::pin(async move {
             clock.until(until).await;
@@ -272,7 +274,8 @@ mod tests {
     #[test]
     fn no_timer_of_a_paused_node_fires_until_it_is_resumed() {
         run(1, |time| async move {
-            let (clock, other) = (SimClock::new(time), SimClock::new(time));
+            let clock = SimClock::new(time);
+            let other = SimClock::new(time);
             let sleep = clock.sleep(Duration::from_millis(5));
             clock.pause();
             let tasks = Tasks::default();

@@ -84,7 +84,8 @@ impl SimTransport {
     #[must_use]
     pub fn new(net: &SimNet, clock: Arc<SimClock>) -> Arc<Self> {
         let process = net.fabric().next_id();
-        let (tasks, stopped) = (Tasks::default(), AtomicBool::new(false));
+        let tasks = Tasks::default();
+        let stopped = AtomicBool::new(false);
         Arc::new(Self { net: net.clone(), clock, tasks, process, stopped })
     }
 }
@@ -185,7 +186,9 @@ impl Transport for SimTransport {
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.stopped.store(true, Ordering::Release);
-        let (net, process, tasks) = (self.net.clone(), self.process, self.tasks.clone());
+        let net = self.net.clone();
+        let process = self.process;
+        let tasks = self.tasks.clone();
         Box::pin(async move {
             let gone = {
                 let mut fabric = net.fabric();

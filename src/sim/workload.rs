@@ -115,7 +115,8 @@ fn step(entropy: &Entropy, options: &Options, client: u32, number: u32) -> Step 
     let total = u64::from(options.clients) * u64::from(options.steps);
     // Each blind write adds a sibling and siblings are limited, so use enough keys to stay at about ten each.
     let blind = format!("blind-{}", entropy.below(1 + total / 30));
-    let (set, gone) = (format!("set-{}", entropy.below(3)), format!("gone-{}", entropy.below(4)));
+    let set = format!("set-{}", entropy.below(3));
+    let gone = format!("gone-{}", entropy.below(4));
     let latest = || format!("{LWW_KEY_PREFIX}{}", entropy.below(4));
     let (key, action) = match entropy.below(if options.latest { 15 } else { 12 }) {
         0 | 1 => (blind, Action::Blind),
@@ -310,7 +311,8 @@ impl Runner {
                 let context = self.decode.context(&id, &answer.context);
                 memory.cached_contexts.insert(step.key.clone(), (answer.context.clone(), context.clone()));
                 memory.floors.insert(step.key.clone(), answer.floor.clone());
-                let (seen, shown) = (self.decode.floor(&id, &answer.floor), shown(&answer.siblings));
+                let seen = self.decode.floor(&id, &answer.floor);
+                let shown = shown(&answer.siblings);
                 self.recorder.end(self.now(), op, Event::Ok(Answered { dot: None, context, seen, shown }));
                 Some(answer)
             }
@@ -335,7 +337,8 @@ impl Runner {
         let invoke = Invoke { value: value.clone(), context: vector, ..self.invoke(client, step, verb) };
         let op = self.recorder.invoke(self.now(), invoke);
         let w = if self.sloppy && step.w == 1 { Level::Any } else { self.level(step.w) };
-        let (timeout, sloppy) = (self.timeout, self.sloppy);
+        let timeout = self.timeout;
+        let sloppy = self.sloppy;
         let floor = memory.floors.get(&step.key).filter(|_| self.sessions).cloned();
         let options = WriteOptions { w, timeout, context: token, sloppy, floor, ..WriteOptions::default() };
         let requested_id = id.clone();

@@ -25,8 +25,10 @@ const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the files that are missing or changed. Keeps the intact files of an earlier call.
 pub(crate) async fn download(
-    (repository, stored): (&Repository, &Stored),
-    (manifest, part): (&Manifest, &Part),
+    repository: &Repository,
+    stored: &Stored,
+    manifest: &Manifest,
+    part: &Part,
     to: &Path,
     meter: &Meter,
 ) -> Result<Vec<BackupError>, BackupError> {
@@ -36,7 +38,9 @@ pub(crate) async fn download(
             meter.advance(file.bytes);
             return Ok(None);
         }
-        let (member, name, path) = (part.member.clone(), file.name.clone(), to.join(STORE).join(&file.name));
+        let member = part.member.clone();
+        let name = file.name.clone();
+        let path = to.join(STORE).join(&file.name);
         let mut changed = None;
         for (object, bytes) in stored.copies_of(file) {
             if bytes == file.bytes && fetch_object(repository, object, file, &path, meter).await? {
@@ -82,7 +86,8 @@ async fn fetch_object(
 
 /// Reads every object of the files that have several, and returns the problems that a download would not notice.
 pub(crate) async fn check_spares(
-    (repository, stored): (&Repository, &Stored),
+    repository: &Repository,
+    stored: &Stored,
     manifest: &Manifest,
 ) -> Result<Vec<BackupError>, BackupError> {
     let files =
@@ -93,13 +98,16 @@ pub(crate) async fn check_spares(
             continue;
         }
         for (object, _) in stored.copies_of(file) {
-            let (path, mut hasher) = (file_path(object), blake3::Hasher::new());
+            let path = file_path(object);
+            let mut hasher = blake3::Hasher::new();
             let hash = |piece: &[u8]| {
                 hasher.update(piece);
                 Ok(())
             };
             if read_object(repository, &path, hash).await? && hasher.finalize().to_hex().as_str() != file.checksum {
-                let (member, file, object) = (part.member.clone(), file.name.clone(), path.to_string());
+                let member = part.member.clone();
+                let file = file.name.clone();
+                let object = path.to_string();
                 problems.push(BackupError::Changed { member, file, object });
             }
         }

@@ -116,7 +116,8 @@ impl Manifest {
             FORMAT => {}
             other => return Err(ManifestError::Format(other)),
         }
-        let (stated, mut fields) = (object.remove("checksum"), Value::Object(object));
+        let stated = object.remove("checksum");
+        let mut fields = Value::Object(object);
         if stated != Some(checksum(&mut fields).into()) {
             return Err(ManifestError::Checksum);
         }

@@ -28,18 +28,21 @@ pub(crate) struct Pruned {
 
 /// Keeps the newest `keep` intact backups of each cluster, and every later one.
 pub(crate) async fn prune(repository: &Repository, keep: usize) -> Result<Pruned, BackupError> {
-    let (manifests, stored) = (readable_manifests(repository).await?, repository.stored().await?);
+    let manifests = readable_manifests(repository).await?;
+    let stored = repository.stored().await?;
     let mut intact: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (_, manifest) in manifests.iter().filter(|(record, manifest)| record.is_complete() && stored.covers(manifest)) {
         intact.entry(&manifest.snapshot.cluster).or_default().push(manifest.began);
     }
     intact.values_mut().for_each(|times| times.sort_by(|one, other| other.cmp(one)));
-    let (mut backups, mut abandoned) = (Vec::new(), Vec::new());
+    let mut backups = Vec::new();
+    let mut abandoned = Vec::new();
     for (record, manifest) in &manifests {
         let newest_first = intact.get(manifest.snapshot.cluster.as_str()).map_or(&[][..], Vec::as_slice);
-        let is_outdated = match record.is_complete() {
-            true => newest_first.get(keep.saturating_sub(1)).is_some_and(|oldest| manifest.began < *oldest),
-            false => newest_first.first().is_some_and(|newest| manifest.began + ABANDONED_AFTER < *newest),
+        let is_outdated = if record.is_complete() {
+            newest_first.get(keep.saturating_sub(1)).is_some_and(|oldest| manifest.began < *oldest)
+        } else {
+            newest_first.first().is_some_and(|newest| manifest.began + ABANDONED_AFTER < *newest)
         };
         if is_outdated {
             repository.remove(record).await?;
@@ -80,7 +83,8 @@ async fn needed_checksums(repository: &Repository) -> Result<BTreeSet<String>, B
 /// lists, so at least one of the two sees the other.
 async fn remove_unused_files(repository: &Repository) -> Result<Pruned, BackupError> {
     let earlier_lists = repository.prune_lists().await?;
-    let (mut stored, partial) = (repository.stored().await?.0, partial_files(&repository.location));
+    let mut stored = repository.stored().await?.0;
+    let partial = partial_files(&repository.location);
     let is_unused =
         |object: &str, needed: &BTreeSet<String>| checksum_of(object).is_some_and(|sum| !needed.contains(sum));
     let needed = needed_checksums(repository).await?;

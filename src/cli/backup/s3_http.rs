@@ -71,9 +71,10 @@ impl Settings<'_> {
                 authorities.push(Certificate::from_der(&der)?);
             }
         }
-        builder = match trusts_system && bundle.is_none() && !self.is_on(Key::NoSystemCertificates)? {
-            true => builder.tls_certs_merge(authorities),
-            false => builder.tls_certs_only(authorities),
+        builder = if trusts_system && bundle.is_none() && !self.is_on(Key::NoSystemCertificates)? {
+            builder.tls_certs_merge(authorities)
+        } else {
+            builder.tls_certs_only(authorities)
         };
         Ok(builder.tls_danger_accept_invalid_certs(self.is_on(Key::AllowInvalidCertificates)?))
     }

@@ -70,7 +70,8 @@ impl<'a> Uploader<'a> {
 
     /// Repeats a request to the cluster while it fails for a reason that may pass.
     async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-        let (clock, mut failures) = (&self.env.clock, 0);
+        let clock = &self.env.clock;
+        let mut failures = 0;
         let began = clock.now();
         loop {
             match request().await {
@@ -84,7 +85,10 @@ impl<'a> Uploader<'a> {
 
     /// Fetches the lists of a snapshot's files and the buckets' settings.
     pub(crate) async fn describe(&self, view: &SnapshotView) -> Result<Manifest, BackupError> {
-        let (client, mut parts, mut buckets, mut note) = (self.client, Vec::new(), Vec::new(), String::new());
+        let client = self.client;
+        let mut parts = Vec::new();
+        let mut buckets = Vec::new();
+        let mut note = String::new();
         for member in &view.members {
             let part = self.insist(async || client.snapshot_part(&view.id, &member.name).await).await?;
             parts.push(Part { member: member.name.clone(), files: part.files });
@@ -109,7 +113,8 @@ impl<'a> Uploader<'a> {
 
     /// Uploads the files that the repository lacks, and then the manifest. Call [`Uploader::tidy`] afterwards.
     pub(crate) async fn upload(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
-        let (repository, id) = (self.repository, &manifest.snapshot.id);
+        let repository = self.repository;
+        let id = &manifest.snapshot.id;
         let unfinished = Record::Unfinished { name: name.to_owned(), id: id.clone() };
         repository.put(&unfinished.path(), manifest.encode()).await?;
         let missing = self.missing(manifest).await?;
@@ -201,11 +206,12 @@ impl<'a> Uploader<'a> {
         hasher: &mut blake3::Hasher,
     ) -> Result<PutPayload, BackupError> {
         let damaged = || BackupError::DamagedSnapshot { member: member.to_owned(), file: file.name.clone() };
-        let (end, mut pieces) = (file.bytes.min(offset + self.part_bytes), Vec::<Bytes>::new());
+        let end = file.bytes.min(offset + self.part_bytes);
+        let mut pieces = Vec::<Bytes>::new();
         while offset < end {
             let length = self.read_bytes.min(end - offset);
             self.wait_for_rate(length).await;
-            let read = async || self.client.read_snapshot((id, member, &file.name), offset, length).await;
+            let read = async || self.client.read_snapshot(id, member, &file.name, offset, length).await;
 
             let piece =
                 Some(self.insist(read).await?).filter(|piece| piece.len() as u64 == length).ok_or_else(damaged)?;

@@ -43,19 +43,20 @@ pub(super) struct IncrArgs {
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
     let amount = args.amount.take().or_else(|| args.object.take_next_argument()).unwrap_or_else(|| "1".into());
     let amount = parse_amount(&amount)?;
-    let (id, levels) = (object_id(&args.object)?, Levels::for_write(None, args.w, None, args.sloppy));
+    let id = object_id(&args.object)?;
+    let levels = Levels::for_write(None, args.w, None, args.sloppy);
     let request = WriteRequest::increment(id.clone(), amount);
-    let answer = submit(request, args.ttl.unwrap_or_default(), levels, args.explain, &args.reach).await?;
+    let answer = submit(request, args.ttl.unwrap_or_default(), levels, args.explain, &args.connection).await?;
     let Some(sum) = answer.sum() else {
         return Err(Failure::new(Exit::Unknown, "the increment was applied, but the response has no sum", ""));
     };
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&json!({
             "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "value": sum,
             "etag": answer.etag.to_string(), "write": answer.counted, "explain": answer.explain,
@@ -78,7 +79,8 @@ pub(super) async fn write_if(
     args: &WriteArgs,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
-    let (id, levels) = (request.id.clone(), Levels::for_write(args.r, args.w, args.consistency, args.sloppy));
+    let id = request.id.clone();
+    let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
     let answer = submit(request, ttl, levels, args.explain, connection).await?;
     show_written(&id, &answer, connection.output, false)
 }
@@ -90,7 +92,8 @@ async fn submit(
     explain: bool,
     connection: &ConnectionArgs,
 ) -> Result<WriteAnswer, Failure> {
-    let (id, client) = (request.id.clone(), levels.apply_to(&client(connection, |_| {})?));
+    let id = request.id.clone();
+    let client = levels.apply_to(&client(connection, |_| {})?);
     let options = WriteOptions { ttl, explain, ..levels.write_options(connection.timeout) };
     let answer = client.submit(request.with_options(options)).await.map_err(|error| atomic_failure(&id, &error))?;
     if let Some(explain) = &answer.explain {

@@ -166,20 +166,19 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
 fn check_authority(ca: &X509Certificate<'_>) -> Result<(), &'static str> {
     let denies_ca = matches!(ca.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca);
     let denies_signing = matches!(ca.key_usage(), Ok(Some(usage)) if !usage.value.key_cert_sign());
-    match ca.validity().is_valid() {
-        _ if denies_ca || denies_signing => {
-            Err("the certificate may not sign others; it needs CA:TRUE and keyCertSign")
-        }
-        false => Err("the certificate has expired or is not valid yet"),
-        true => Ok(()),
+    if denies_ca || denies_signing {
+        return Err("the certificate may not sign others; it needs CA:TRUE and keyCertSign");
     }
+    if ca.validity().is_valid() { Ok(()) } else { Err("the certificate has expired or is not valid yet") }
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: i64) -> Result<CertificateParams, rcgen::Error> {
-    let (mut params, now) = (CertificateParams::new(hosts)?, OffsetDateTime::now_utc());
+    let mut params = CertificateParams::new(hosts)?;
+    let now = OffsetDateTime::now_utc();
     params.distinguished_name.push(DnType::CommonName, name);
     // Backdated for machines whose clocks are behind.
-    (params.not_before, params.not_after) = (now - Duration::HOUR, now + Duration::days(days));
+    params.not_before = now - Duration::HOUR;
+    params.not_after = now + Duration::days(days);
     Ok(params)
 }
 
@@ -215,7 +214,8 @@ impl PemFiles {
     }
 
     fn write(&self, certificate: &rcgen::Certificate, key: &KeyPair, days: i64) -> Result<(), Failure> {
-        let (public, private) = (StagedFile::create(&self.certificate, 0o644)?, StagedFile::create(&self.key, 0o600)?);
+        let public = StagedFile::create(&self.certificate, 0o644)?;
+        let private = StagedFile::create(&self.key, 0o600)?;
         private.commit(&key.serialize_pem())?;
         public.commit(&certificate.pem())?;
         let unit = if days == 1 { "day" } else { "days" };

@@ -32,8 +32,9 @@ struct Compacted {
 }
 
 pub(super) async fn compact(targets: TargetNodes) -> Result<(), Failure> {
-    let as_json = targets.admin.reach.output == Some(Format::Json);
-    let (mut responses, mut failure) = (Vec::new(), None);
+    let as_json = targets.admin.connection.output == Some(Format::Json);
+    let mut responses = Vec::new();
+    let mut failure = None;
     for (node, client) in targets.clients().await? {
         match compact_node(&client).await {
             Ok(done) => {

@@ -84,7 +84,8 @@ fn load_and_validate(server: &ServerArgs) -> Result<ResolvedSettings, Failure> {
 
 fn check(server: &ServerArgs) -> Result<(), Failure> {
     let settings = load_and_validate(server)?.settings;
-    let (all, given) = (effective_settings(&settings), settings.origins.count_given());
+    let all = effective_settings(&settings);
+    let given = settings.origins.count_given();
     note(&format!("the configuration is valid: {given} of {} settings are given, the others are defaults", all.len()));
     Ok(())
 }

@@ -31,7 +31,8 @@ struct Deletion {
 
 pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
     let deletion = Deletion::new(args).await?;
-    let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
+    let bucket = &deletion.bucket;
+    let is_json = args.connection.output == Some(Format::Json);
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
     let range = ListRange { repairs_deletes: !args.dry_run, ..deletion.range.clone() };
     let mut cursor = None;
@@ -41,7 +42,7 @@ pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
         let page = page.map_err(|failure| if args.dry_run { failure } else { with_deleted_count(0, failure) })?;
         let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
-        if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.reach.output, false)?)? {
+        if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.connection.output, false)?)? {
             return Ok(());
         }
         cursor = page.cursor;
@@ -77,8 +78,8 @@ impl Deletion {
         let start = args.start.clone().unwrap_or_default().into();
         let range = ListRange { start, end: args.end.clone().map(Into::into), ..ListRange::default() };
         let levels = Levels::for_write(args.write.r, args.write.w, args.write.consistency, args.write.sloppy);
-        let client = client(&args.reach, |_| {})?.outwaiting_rate_limits();
-        let timeout = args.reach.timeout.max(MIN_TIMEOUT);
+        let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+        let timeout = args.connection.timeout.max(MIN_TIMEOUT);
         let mut defaults =
             client.bucket_defaults(bucket.clone(), timeout).await.map_err(|error| Failure::from_read_error(&error))?;
         defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);

@@ -237,7 +237,8 @@ fn welcome(args: &DevArgs) -> String {
             .regions
             .as_ref()
             .map_or_else(String::new, |regions| format!("  region {}", regions.region_of(node.into())));
-        let (admin, redis) = (port + 1, port + 3);
+        let admin = port + 1;
+        let redis = port + 3;
         text += &format!("{name}  http://127.0.0.1:{port}  (admin http://127.0.0.1:{admin}, Redis :{redis}){region}\n");
     }
     let first = args.base_port;

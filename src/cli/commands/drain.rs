@@ -51,7 +51,7 @@ pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
     let initial = client.set_draining(!args.undo).await.map_err(|error| Failure::from_write_error(&error))?;
     let name = if initial.node.is_empty() { name } else { &initial.node };
     let view = if args.undo { initial.clone() } else { wait_until_drained(client, initial.clone(), args.wait).await? };
-    if args.targets.admin.reach.output == Some(Format::Json) {
+    if args.targets.admin.connection.output == Some(Format::Json) {
         print(&json(&view)?)?;
     }
     match view.state.as_str() {
@@ -84,7 +84,8 @@ pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
 /// Polls the node until it is drained or the timeout expires, and returns its last state.
 async fn wait_until_drained(client: &Client, mut view: DrainView, timeout: Duration) -> Result<DrainView, Failure> {
     let clock = Env::real().clock;
-    let (until, mut reported) = (clock.now() + timeout, String::new());
+    let until = clock.now() + timeout;
+    let mut reported = String::new();
     while view.state != "drained" && clock.now() < until {
         let remaining = describe_remaining_work(&view);
         if remaining != reported {

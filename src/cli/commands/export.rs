@@ -38,11 +38,12 @@ pub(super) struct ExportArgs {
     #[arg(short, long = "consistency", value_name = "R")]
     r: Option<Level>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?.outwaiting_rate_limits());
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
     let mut writer = LineWriter::default();
     let exported = write_keys(&client, &bucket, args, &mut writer).await;
     if exported.is_err() {
@@ -58,7 +59,7 @@ async fn write_keys(
     writer: &mut LineWriter,
 ) -> Result<(), Failure> {
     let failed = |error: Error| Failure::from_read_error(&error);
-    let timeout = args.reach.timeout.max(ListOptions::default().timeout);
+    let timeout = args.connection.timeout.max(ListOptions::default().timeout);
     let details = client.bucket_details(bucket, timeout).await.map_err(failed)?;
     let r = args.r.or(details.view.r.parse().ok()).unwrap_or(Level::Quorum);
     let indexes = BucketIndexes::new(client, bucket, timeout).definitions().await.map_err(failed)?;
@@ -178,7 +179,8 @@ impl Collection<'_> {
 
     /// Writes one line for each part. Returns whether stdout is still open.
     async fn write(&self, client: &Client, timeout: Duration, writer: &mut LineWriter) -> Result<bool, Failure> {
-        let (mut cursor, mut offset) = (None, 0);
+        let mut cursor = None;
+        let mut offset = 0;
         let meta = self.summary.value.as_ref().map(|value| value.meta.clone()).unwrap_or_default();
         loop {
             let page = match client.elements(self.id.clone(), cursor, timeout).await {
@@ -201,7 +203,8 @@ impl Collection<'_> {
             if !is_open || page.cursor.is_none() {
                 return Ok(is_open);
             }
-            (cursor, offset) = (page.cursor, offset + page.count);
+            cursor = page.cursor;
+            offset += page.count;
         }
     }
 }

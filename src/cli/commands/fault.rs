@@ -353,7 +353,7 @@ async fn show(args: &AdminArgs) -> Result<(), Failure> {
             Err(error) => NodeResponse::failure(name, &error.detail),
         });
     }
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&responses)?),
         _ => print(render(&responses, OutputStyle::stdout()).as_bytes()),
     }

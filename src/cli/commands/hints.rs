@@ -101,7 +101,7 @@ pub(super) async fn hints(args: HintsArgs) -> Result<(), Failure> {
 async fn show(args: &AdminArgs) -> Result<(), Failure> {
     let nodes = target_clients(args).await?;
     let responses = node_views::query(&nodes, async |client| client.hints().await, |view| &view.node).await;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&responses)?)?,
         other => print(render(&responses, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?,
     }
@@ -144,9 +144,12 @@ fn render(responses: &[NodeResponse<HintsView>], wide: bool, paint: OutputStyle)
         text += &table(&header, rows, paint);
     }
     let sum = |select: fn(&HintsView) -> u64| views().map(select).sum::<u64>();
-    let (left, replayed, dropped) = (sum(|view| view.left), sum(|view| view.replayed), sum(|view| view.dropped));
+    let left = sum(|view| view.left);
+    let replayed = sum(|view| view.replayed);
+    let dropped = sum(|view| view.dropped);
     text += &format!("\nSince the nodes started: {left} kept, {replayed} replayed, {dropped} dropped\n");
-    let (owed, unreadable) = (sum(|view| view.owed), sum(|view| view.unreadable));
+    let owed = sum(|view| view.owed);
+    let unreadable = sum(|view| view.unreadable);
     if owed > 0 {
         text += &format!("{owed} keys have hints that counted toward a quorum (OWED); these are never dropped\n");
     }
@@ -165,9 +168,10 @@ async fn wait(args: WaitArgs) -> Result<(), Failure> {
     let admin = AdminArgs {
         admin,
         admin_token_file,
-        reach: ConnectionArgs { endpoints, credentials, timeout: POLL_TIMEOUT, output },
+        connection: ConnectionArgs { endpoints, credentials, timeout: POLL_TIMEOUT, output },
     };
-    let (nodes, clock) = (target_clients(&admin).await?, Env::real().clock);
+    let nodes = target_clients(&admin).await?;
+    let clock = Env::real().clock;
     let give_up = clock.now() + timeout;
     let target =
         if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };

@@ -41,7 +41,7 @@ pub(super) struct HotArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
     top: u8,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -52,12 +52,14 @@ enum Measure {
 
 pub(super) async fn hot(args: HotArgs) -> Result<(), Failure> {
     let bucket = args.bucket.as_deref().map(parse_bucket).transpose()?;
-    let view = client(&args.reach, |_| {})?.hot(bucket.as_ref(), args.top, args.reach.timeout.max(MIN_TIMEOUT)).await;
+    let view = client(&args.connection, |_| {})?
+        .hot(bucket.as_ref(), args.top, args.connection.timeout.max(MIN_TIMEOUT))
+        .await;
     let view = view.map_err(|error| Failure::from_read_error(&error))?;
     if !view.incomplete.is_empty() {
         note(&format!("note: the requests to {} are missing", view.incomplete.join(", ")));
     }
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&view)?),
         format => print(render(&view, args.by, format == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }

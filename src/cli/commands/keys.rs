@@ -83,15 +83,16 @@ pub(super) struct KeysArgs {
     #[arg(short, value_name = "R")]
     r: Option<Level>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
-    let client = client(&args.reach, |_| {})?.outwaiting_rate_limits();
-    let Some(path) = &args.bucket else { return list_buckets(&client, &args.reach).await };
+    let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+    let Some(path) = &args.bucket else { return list_buckets(&client, &args.connection).await };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let bucket = parse_bucket(bucket)?;
-    let (mut left, mut count) = (args.limit.unwrap_or(u64::MAX), 0);
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    let mut count = 0;
     let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
     let range = ListRange {
         index: args.query.parse()?.map(Box::new),
@@ -106,7 +107,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         values: args.values,
         cursor: args.cursor.clone().filter(|cursor| !cursor.is_empty()).map(ListCursor),
         // A page takes longer than a single-key read, so allow at least the default list timeout.
-        timeout: args.reach.timeout.max(ListOptions::default().timeout),
+        timeout: args.connection.timeout.max(ListOptions::default().timeout),
         ..ListOptions::default()
     };
     let is_first_page = options.cursor.is_none();
@@ -116,7 +117,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         let page = page.map_err(|error| args.query.failure(&error))?;
         let listed = page.keys.len();
         count += listed;
-        if !args.count && !print_if_open(&render_range(page.keys, args.reach.output, args.raw)?)? {
+        if !args.count && !print_if_open(&render_range(page.keys, args.connection.output, args.raw)?)? {
             return Ok(());
         }
         gaps.add(&page.gaps);
@@ -136,7 +137,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
             note(&format!("note: {hint}"));
         }
         // An incomplete count is not printed, because it would look like a complete one.
-        return match args.reach.output {
+        return match args.connection.output {
             _ if !args.count => Ok(()),
             Some(Format::Json) => print(&json(&json!({ "count": count }))?),
             _ => print(format!("{count}\n").as_bytes()),

@@ -16,7 +16,7 @@ const MAX_DISPLAYED_PHI: f64 = 99.0;
 pub(super) async fn members(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
     let members = client.members_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&members)?),
         other => print(render(&members, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }

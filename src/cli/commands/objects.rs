@@ -39,14 +39,14 @@ pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let bytes = value_bytes(&value)?;
     let value = Value { content_type: args.content_type.clone(), ..Value::from(bytes) };
-    write(id, Some(value), args.ttl.unwrap_or_default(), &args.write, &args.reach).await
+    write(id, Some(value), args.ttl.unwrap_or_default(), &args.write, &args.connection).await
 }
 
 pub(super) async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if args.prefix.is_some() || args.start.is_some() || args.end.is_some() {
         return delete_range(&args).await;
     }
-    write(object_id(&args.object)?, None, Lifetime::Unsaid, &args.write, &args.reach).await
+    write(object_id(&args.object)?, None, Lifetime::UNSPECIFIED, &args.write, &args.connection).await
 }
 
 async fn write(
@@ -121,27 +121,28 @@ fn siblings_failure(id: &ObjectId, seen: &ReadAnswer, verb: &str) -> Failure {
 pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_read(args.r.or(args.consistency), args.sloppy);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?);
-    let options = ReadOptions { explain: args.explain, ..levels.read_options(args.reach.timeout) };
+    let client = levels.apply_to(&client(&args.connection, |_| {})?);
+    let options = ReadOptions { explain: args.explain, ..levels.read_options(args.connection.timeout) };
     let CacheRead { answer, status, .. } =
         client.read(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
-    if let Some(status) = status.filter(|_| args.explain || args.reach.output == Some(Format::Wide)) {
+    if let Some(status) = status.filter(|_| args.explain || args.connection.output == Some(Format::Wide)) {
         note(&format!("cache: {:?}, age {}s", status.outcome, status.age.as_secs()).to_lowercase());
     }
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
-    let (bucket, key) = (id.bucket.as_str(), quoted_key(&id));
+    let bucket = id.bucket.as_str();
+    let key = quoted_key(&id);
     if answer.siblings.is_empty() {
         return Err(not_found(&id));
     }
     let count = answer.siblings.len();
-    if args.latest && args.reach.output.is_none() && answer.siblings[0].value.is_none() {
+    if args.latest && args.connection.output.is_none() && answer.siblings[0].value.is_none() {
         let text = format!("{id} has {count} siblings, and the latest is a delete");
         let next = format!("`quorate get {bucket} {key}` shows the others");
         return Err(Failure::new(Exit::NotFound, text, next));
     }
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => {
             let envelope = Envelope {
                 context: Some(answer.context.clone()),
@@ -195,14 +196,14 @@ pub(super) fn print_value(bytes: &[u8]) -> Result<(), Failure> {
 
 pub(super) async fn show_replicas(args: WhereArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
-    let client = client(&args.reach, |_| {})?;
+    let client = client(&args.connection, |_| {})?;
     let owners = client.owners(&id).await.map_err(|error| Failure::from_read_error(&error))?;
-    let explain = read_all_replicas(&client, &id, &owners, &args.reach).await?;
+    let explain = read_all_replicas(&client, &id, &owners, &args.connection).await?;
     let now = Env::real().clock.wall();
-    if args.reach.output == Some(Format::Json) {
+    if args.connection.output == Some(Format::Json) {
         return print(&json(&json!({ "owners": owners, "explain": explain }))?);
     }
-    let wide = args.reach.output == Some(Format::Wide);
+    let wide = args.connection.output == Some(Format::Wide);
     let regional = wide || shows_regions(owners.owners.iter().map(|owner| &owner.region));
     let rows = owners.owners.iter().map(|owner| {
         let replica = explain.replicas.iter().find(|replica| replica.node == owner.node);

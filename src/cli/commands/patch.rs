@@ -56,7 +56,7 @@ pub(super) struct PatchArgs {
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 /// The flags that make up an update.
@@ -134,7 +134,8 @@ impl UpdateArgs {
 
 impl PatchArgs {
     fn take_update(&mut self) -> Result<Update, Failure> {
-        let (json, update) = (self.json.take().or_else(|| self.object.take_next_argument()), self.parts.to_update()?);
+        let json = self.json.take().or_else(|| self.object.take_next_argument());
+        let update = self.parts.to_update()?;
         match (json, update == Update::new()) {
             (None, true) if self.ttl.is_none() => {
                 Err(usage("nothing to change; give --add, --remove, --set, --increment, --clear or --ttl"))
@@ -148,11 +149,14 @@ impl PatchArgs {
 }
 
 pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
-    let (update, id) = (args.take_update()?, object_id(&args.object)?);
-    let (levels, timeout) = (Levels::for_write(None, None, args.w, args.sloppy), args.reach.timeout);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?);
+    let update = args.take_update()?;
+    let id = object_id(&args.object)?;
+    let levels = Levels::for_write(None, None, args.w, args.sloppy);
+    let timeout = args.connection.timeout;
+    let client = levels.apply_to(&client(&args.connection, |_| {})?);
     let send = async |context| {
-        let (ttl, explain) = (args.ttl.unwrap_or_default(), args.explain);
+        let ttl = args.ttl.unwrap_or_default();
+        let explain = args.explain;
         let options = WriteOptions { context, ttl, explain, ..levels.write_options(timeout) };
         client.submit(WriteRequest::update(id.clone(), update.clone()).with_options(options)).await
     };
@@ -166,7 +170,7 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
-    show_value(&id, &answer, args.reach.output)
+    show_value(&id, &answer, args.connection.output)
 }
 
 fn show_value(id: &ObjectId, answer: &WriteAnswer, output: Option<Format>) -> Result<(), Failure> {

@@ -122,7 +122,7 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
     }
     bar.finish_and_clear();
     let responses: Vec<NodeResponse<OperationView>> = watched.into_iter().map(TrackedRepair::into_response).collect();
-    match targets.admin.reach.output {
+    match targets.admin.connection.output {
         Some(Format::Json) => print(&json(&responses)?)?,
         _ => print(render(&responses, OutputStyle::stdout()).as_bytes())?,
     }
@@ -135,9 +135,10 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
         Some(format!("{}: {reason}", one.node))
     };
     let problems: Vec<String> = responses.iter().filter_map(describe_failure).collect();
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, problems.join("; "), "check `quorate members`, then retry")),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, problems.join("; "), "check `quorate members`, then retry"))
     }
 }
 
@@ -229,9 +230,10 @@ fn render(responses: &[NodeResponse<OperationView>], paint: OutputStyle) -> Stri
     }
     let mut text = table(&["ON", "STATE", "COMPARED", "DIFFERED", "KEYS", "REPAIRED", "BYTES"], rows, paint);
     let RepairView { compared, differed, keys, repaired, bytes, given_up, dry_run, .. } = all;
-    let done = match dry_run {
-        true => "nothing was changed (dry run)".to_owned(),
-        false => format!("{repaired} repaired, {} exchanged", size(bytes)),
+    let done = if dry_run {
+        "nothing was changed (dry run)".to_owned()
+    } else {
+        format!("{repaired} repaired, {} exchanged", size(bytes))
     };
     let found = match differed {
         0 => "no difference".to_owned(),
@@ -251,7 +253,8 @@ mod tests {
 
     fn finished_repair(node: &str, dry_run: bool, keys: u64) -> NodeResponse<OperationView> {
         let repaired = if dry_run { 0 } else { keys };
-        let (node, bytes) = (node.to_owned(), 100 * repaired);
+        let node = node.to_owned();
+        let bytes = 100 * repaired;
         let repair =
             RepairView { node, dry_run, compared: 64, differed: 3, keys, repaired, bytes, ..RepairView::default() };
         let operation =

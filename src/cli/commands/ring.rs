@@ -7,7 +7,7 @@ use crate::cli::support::output::{Failure, OutputStyle, json, print};
 
 pub(super) async fn ring(args: AdminArgs) -> Result<(), Failure> {
     let ring = admin_client(&args)?.ring().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&ring)?),
         other => print(ring_screen(&ring, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }

@@ -49,9 +49,10 @@ pub(super) fn salvage(SalvageArgs { data_dir }: &SalvageArgs) -> Result<(), Fail
             warn("warning:", &format!("skipped {count} unreadable {what}"));
         }
     }
-    note(match has_peers {
-        true => "Start the node. It resyncs from the other replicas; `quorate status` shows the progress.",
-        false => "Start the node. It has no other replicas, so only a snapshot can bring back skipped data.",
+    note(if has_peers {
+        "Start the node. It resyncs from the other replicas; `quorate status` shows the progress."
+    } else {
+        "Start the node. It has no other replicas, so only a snapshot can bring back skipped data."
     });
     note(&format!("The original files are in {}; keep them until you have verified your data.", original.display()));
     Ok(())

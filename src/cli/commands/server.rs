@@ -101,7 +101,8 @@ impl Process {
             "listening"
         );
         let mut startup = std::pin::pin!(report_until_ready(&node, &self.manager, &settings.client_listen));
-        let (mut announced, mut is_ready) = (false, false);
+        let mut announced = false;
+        let mut is_ready = false;
         let mut needs_restart = std::pin::pin!(self.restart_check.wait_until_needed(&node));
         loop {
             tokio::select! {
@@ -118,8 +119,10 @@ impl Process {
                                 is stopped");
                         }
                         _ => {
-                            let (name, clients) = (&settings.config.node.name, &settings.client_listen);
-                            let (admin, scheme) = (&settings.admin_listen, settings.options().tls.scheme());
+                            let name = &settings.config.node.name;
+                            let clients = &settings.client_listen;
+                            let admin = &settings.admin_listen;
+                            let scheme = settings.options().tls.scheme();
                             let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
                             print_in_background(line);
                         }

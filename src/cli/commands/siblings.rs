@@ -61,7 +61,7 @@ pub(super) struct SiblingsArgs {
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<Level>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -99,20 +99,20 @@ pub(super) struct ResolveArgs {
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_read(args.r.or(args.consistency), false);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits());
-    let options = levels.read_options(args.reach.timeout);
+    let client = levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits());
+    let options = levels.read_options(args.connection.timeout);
     let seen = client.get(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
     if seen.siblings.is_empty() {
         return Err(not_found(&id));
     }
-    let writers = fetch_writer_names(&client, &args.reach, &id).await;
-    if args.reach.output == Some(Format::Json) {
+    let writers = fetch_writer_names(&client, &args.connection, &id).await;
+    if args.connection.output == Some(Format::Json) {
         let writer_of = |sibling: &SiblingView| writers.get(&sibling.dot.actor);
         let envelope = Envelope {
             context: Some(seen.context.clone()),
@@ -122,7 +122,7 @@ pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
         let written_by: Vec<_> = seen.siblings.iter().map(writer_of).collect();
         return print(&json(&json!({ "object": envelope, "written_by": written_by, "seen": seen_tag(seen.etag) }))?);
     }
-    let wide = args.reach.output == Some(Format::Wide);
+    let wide = args.connection.output == Some(Format::Wide);
     print(render_siblings(&seen, Some(&writers), OutputStyle::stdout(), wide).as_bytes())?;
     match seen.siblings.len() {
         1 => note(&format!("{id} has one value: there is nothing to resolve")),
@@ -150,8 +150,8 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         (None, None) => None,
     };
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
-    let client = levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits());
-    let seen = levels.read_before_write(&client, &id, args.reach.timeout).await?.answer;
+    let client = levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits());
+    let seen = levels.read_before_write(&client, &id, args.connection.timeout).await?.answer;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
         note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());
         let text = format!("{id} has changed since the --seen tag was printed; nothing was written");
@@ -171,8 +171,8 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         _ => {}
     }
     let (value, ttl) = match (given, args.delete) {
-        (Some(value), _) => (Some(Value { content_type: args.content_type.clone(), ..value }), Lifetime::Unsaid),
-        (None, true) => (None, Lifetime::Unsaid),
+        (Some(value), _) => (Some(Value { content_type: args.content_type.clone(), ..value }), Lifetime::UNSPECIFIED),
+        (None, true) => (None, Lifetime::UNSPECIFIED),
         (None, false) => {
             let take = match args.take {
                 Some(take) => take,
@@ -185,7 +185,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         context: Some(seen.context.clone()),
         ttl,
         explain: args.explain,
-        ..levels.write_options(args.reach.timeout)
+        ..levels.write_options(args.connection.timeout)
     };
     let answer = match value {
         Some(value) => client.put(id.clone(), value, options).await,
@@ -195,7 +195,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
-    show_written(&id, &answer, args.reach.output, false)?;
+    show_written(&id, &answer, args.connection.output, false)?;
     if answer.sibling_count > 1 {
         let text = format!(
             "resolved {} siblings, but a concurrent write arrived: {id} has {} siblings now",
@@ -215,7 +215,7 @@ fn select_sibling(id: &ObjectId, seen: &ReadAnswer, take: usize) -> Result<(Opti
     };
     let now = Env::real().clock.wall();
     let ttl = match sibling.expires_at {
-        _ if sibling.value.is_none() => Lifetime::Unsaid,
+        _ if sibling.value.is_none() => Lifetime::UNSPECIFIED,
         None => Lifetime::Forever,
         Some(at) => Lifetime::For(Duration::from_millis(at.0.saturating_sub(now.0).max(1))),
     };
@@ -303,7 +303,7 @@ mod tests {
         let mut seen = seen();
         let (value, ttl) = select_sibling(&id, &seen, 1).unwrap();
         assert_eq!((value, ttl), (seen.siblings[0].value.clone(), Lifetime::Forever));
-        assert_eq!(select_sibling(&id, &seen, 2).unwrap(), (None, Lifetime::Unsaid));
+        assert_eq!(select_sibling(&id, &seen, 2).unwrap(), (None, Lifetime::UNSPECIFIED));
         for none in [0, 3] {
             assert_eq!(select_sibling(&id, &seen, none).unwrap_err().exit, Exit::Usage);
         }

@@ -23,7 +23,7 @@ Examples:
 
 pub(super) async fn staleness(args: AdminArgs) -> Result<(), Failure> {
     let responses = node_views::query(&target_clients(&args).await?, Client::staleness, |view| &view.node).await;
-    node_views::show(&responses, args.reach.output, render)
+    node_views::show(&responses, args.connection.output, render)
 }
 
 fn render(views: &[&StalenessView], per_node: bool) -> String {

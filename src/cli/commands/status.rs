@@ -14,7 +14,7 @@ use crate::kv::admin::{ChangeView, Status};
 pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
     let mut status = client.status_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&status)?),
         other => {
             mark_degraded(&mut status.view.members, &status.degraded);
@@ -82,7 +82,8 @@ pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String 
     }
     text += &format!("{}\n", paint.bold("Needs attention"));
     for item in &status.attention {
-        let (code, line) = (paint.red(&item.code), format!("{}: {}", item.code, item.text));
+        let code = paint.red(&item.code);
+        let line = format!("{}: {}", item.code, item.text);
         // Wrap before colouring, so that escape sequences do not count toward the width.
         text += &format!("  {}\n", paint.wrapped(&line, 4).replacen(&item.code, &code, 1));
         // Do not suggest the command that the user just ran.
@@ -98,9 +99,10 @@ fn change_line(change: &ChangeView, paint: OutputStyle) -> String {
     let what = change.changes.join(", ");
     let since =
         change.since.as_ref().map_or_else(String::new, |since| format!(" since {}", format_timestamp(Some(since))));
-    let state = match change.complete {
-        true => "complete".to_owned(),
-        false => format!("{} of {} steps, {}", change.done, change.total, describe_blockers(&change.waits_for)),
+    let state = if change.complete {
+        "complete".to_owned()
+    } else {
+        format!("{} of {} steps, {}", change.done, change.total, describe_blockers(&change.waits_for))
     };
     paint.wrapped(&format!("layout {}{since}: {what}; {state}", change.layout), 0)
 }
@@ -128,7 +130,8 @@ mod tests {
         };
         let line = "layout 2 since 2026-01-01T00:00:00Z: n4 joins, n5 joins; ";
         assert_eq!(shown(&change), Some(format!("{line}8 of 15 steps, waits for n4 (synced)")));
-        (change.done, change.waits_for) = (15, Vec::new());
+        change.done = 15;
+        change.waits_for = Vec::new();
         assert_eq!(shown(&change), Some(format!("{line}15 of 15 steps, waits for the next automatic step")));
         change.complete = true;
         assert_eq!(shown(&change), Some(format!("{line}complete")));

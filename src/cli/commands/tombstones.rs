@@ -22,7 +22,7 @@ Examples:
 pub(super) async fn tombstones(args: AdminArgs) -> Result<(), Failure> {
     let nodes = target_clients(&args).await?;
     let responses = node_views::query(&nodes, async |client| client.tombstones().await, |view| &view.node).await;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&responses)?)?,
         _ => print(render(&responses, OutputStyle::stdout()).as_bytes())?,
     }

@@ -29,7 +29,7 @@ pub(super) struct TransactionArgs {
     #[arg(long, value_name = "TEXT")]
     idempotency_key: Option<String>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn transaction(args: TransactionArgs) -> Result<(), Failure> {
@@ -37,10 +37,10 @@ pub(super) async fn transaction(args: TransactionArgs) -> Result<(), Failure> {
     let bucket = Bucket::new(&args.bucket).map_err(|invalid| usage(invalid.to_string()))?;
     let request = TransactionRequest {
         idempotency_key: args.idempotency_key.map(Into::into),
-        timeout: args.reach.timeout,
+        timeout: args.connection.timeout,
         ..TransactionDocument::parse(bucket, &value_bytes(&args.request)?).map_err(|error| usage(error.detail))?
     };
-    let answer = client(&args.reach, |_| {})?.transact(request).await.map_err(|error| failure(&error))?;
+    let answer = client(&args.connection, |_| {})?.transact(request).await.map_err(|error| failure(&error))?;
     print(&json(&TransactionResults::from(answer))?)
 }
 

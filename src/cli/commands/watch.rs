@@ -64,30 +64,33 @@ pub(super) struct WatchArgs {
     #[arg(short, value_name = "R")]
     r: Option<Level>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 pub(super) async fn watch(args: WatchArgs) -> Result<(), Failure> {
     let has_key = args.key.is_some() || args.bucket.contains('/');
-    let (text, next) = match has_key {
-        true if args.prefix.is_some() || args.cursor.is_some() || args.cursor_file.is_some() => {
+    let (text, next) = if has_key {
+        if args.prefix.is_some() || args.cursor.is_some() || args.cursor_file.is_some() {
             ("--prefix, --cursor and --cursor-file apply only to a whole bucket", "omit them, or the key")
+        } else {
+            return watch_key(args).await;
         }
-        true => return watch_key(args).await,
-        false if args.r.is_some() => ("-r applies only to a key", "omit it, or give a key"),
-        false => return watch_bucket(args).await,
+    } else if args.r.is_some() {
+        ("-r applies only to a key", "omit it, or give a key")
+    } else {
+        return watch_bucket(args).await;
     };
     Err(Failure::new(Exit::Usage, text, next))
 }
 
 async fn watch_key(args: WatchArgs) -> Result<(), Failure> {
-    let (id, levels) =
-        (object_id(&ObjectArgs { bucket: args.bucket, key: args.key })?, Levels::for_read(args.r, false));
-    let client = Arc::new(levels.apply_to(&client(&args.reach, |_| {})?.outwaiting_rate_limits()));
-    let mut states = key_states(client, id.clone(), levels.read_options(args.reach.timeout));
+    let id = object_id(&ObjectArgs { bucket: args.bucket, key: args.key })?;
+    let levels = Levels::for_read(args.r, false);
+    let client = Arc::new(levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits()));
+    let mut states = key_states(client, id.clone(), levels.read_options(args.connection.timeout));
     for printed in 0..if args.once { 1 } else { args.count.unwrap_or(u64::MAX) } {
         let change = Change::of_read(id.key.clone(), next_item(&mut states, printed > 0).await?, true);
-        if !print_if_open(line(&change, args.reach.output).as_bytes())? {
+        if !print_if_open(line(&change, args.connection.output).as_bytes())? {
             break;
         }
     }
@@ -103,21 +106,23 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
         // A page that is not printed whole cannot be saved, so the first must fit.
         limit: args.count.map_or(default.limit, |count| default.limit.min(count as usize)),
         values: args.values,
-        timeout: args.reach.timeout.max(default.timeout),
+        timeout: args.connection.timeout.max(default.timeout),
         ..default
     };
     let mut pages = change_pages(
-        Arc::new(client(&args.reach, |_| {})?.outwaiting_rate_limits()),
+        Arc::new(client(&args.connection, |_| {})?.outwaiting_rate_limits()),
         parse_bucket(&args.bucket)?,
         options,
     );
-    let (mut left, mut has_started) = (args.count.map_or(usize::MAX, |count| count as usize), false);
+    let mut left = args.count.map_or(usize::MAX, |count| count as usize);
+    let mut has_started = false;
     while left > 0 {
         let page = next_item(&mut pages, has_started && !args.once).await?;
-        let mut text: String = page.changes.iter().take(left).map(|change| line(change, args.reach.output)).collect();
+        let mut text: String =
+            page.changes.iter().take(left).map(|change| line(change, args.connection.output)).collect();
         // The cursor would skip the changes that were not printed.
         let is_whole = page.changes.len() <= left;
-        if is_whole && args.reach.output == Some(Format::Json) {
+        if is_whole && args.connection.output == Some(Format::Json) {
             text += &json_line(&CursorLine::from(&page));
         }
         if !print_if_open(text.as_bytes())? {

@@ -84,7 +84,7 @@ pub(super) async fn workers(args: WorkersArgs) -> Result<(), Failure> {
 async fn show(targets: &TargetNodes) -> Result<(), Failure> {
     let clients = targets.clients().await?;
     let responses = node_views::query(&clients, async |client| client.workers().await, |view| &view.node).await;
-    match targets.admin.reach.output {
+    match targets.admin.connection.output {
         Some(Format::Json) => print(&json(&responses)?)?,
         other => print(render(&responses, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?,
     }
@@ -203,7 +203,7 @@ async fn control_worker(args: ControlArgs, command: WorkerCommand) -> Result<(),
             unreached: error.map(|error| error.to_string()),
         });
     }
-    if targets.admin.reach.output == Some(Format::Json) {
+    if targets.admin.connection.output == Some(Format::Json) {
         print(&json(&responses)?)?;
     } else {
         for (node, worker) in responses.iter().filter_map(|response| Some((&response.node, response.body.as_ref()?))) {

@@ -31,7 +31,8 @@ impl ResolvedSettings {
             .options(settings.options().clone())
             .peer_listen(&settings.peer_listen)
             .insecure(settings.insecure);
-        (builder.fixed_peer_address, builder.fixed_client_address) = (true, true);
+        builder.fixed_peer_address = true;
+        builder.fixed_client_address = true;
         builder.fixed_partitions = settings.origins.given("cluster.partitions").is_some();
         builder.http = ListenerConfig {
             client: Some(settings.client_listen.clone()),

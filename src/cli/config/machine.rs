@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn explicit_sizes_win_over_the_budget_and_survive_a_reload() {
         let settings = resolved(&[("node.memory", "540MiB"), ("node.cache.blocks", "32MiB")]).unwrap();
-        let (node, options) = (&settings.config.node, settings.options());
+        let node = &settings.config.node;
+        let options = settings.options();
         let sizes = [node.block_cache, node.record_cache, options.cache.size, options.resources.write_buffers];
         assert_eq!(sizes.map(|bytes| bytes >> 20), [32, 50, 100, 150]);
         assert_eq!(settings.with_reloadable_from(&resolved(&[]).unwrap()).unwrap().settings, settings);

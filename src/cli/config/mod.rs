@@ -100,7 +100,8 @@ impl Settings {
     /// Applies the contents of a TOML file. `origin` names the file in error messages.
     pub fn apply_file(&mut self, text: &str, origin: &str) -> Result<(), SettingsError> {
         let table: toml::Table = toml::from_str(text).map_err(|error| syntax_error(&error, text, origin))?;
-        let (mut found, lines) = (Vec::new(), key_line_numbers(text));
+        let mut found = Vec::new();
+        let lines = key_line_numbers(text);
         flatten(&table, "", &mut found);
         for (key, given) in found {
             let origin = &lines.get(&key).map_or_else(|| origin.to_owned(), |line| format!("{origin}:{line}"));
@@ -257,8 +258,8 @@ impl Settings {
 /// Reports the position of a syntax error without quoting the line, which may contain a secret.
 fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> SettingsError {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let (line, column) =
-        (before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1);
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
     SettingsError(format!("{origin} is not TOML: line {line}, column {column}: {}", error.message()))
 }
 

@@ -97,7 +97,8 @@ pub(in crate::cli) fn effective_settings(settings: &Settings) -> Vec<EffectiveSe
         }
         match (follows(key), known) {
             (Some((value, from)), _) => {
-                let (value, origin) = (Some(Value::String(value.clone())), format!("follows from {from}"));
+                let value = Some(Value::String(value.clone()));
+                let origin = format!("follows from {from}");
                 EffectiveSetting { key, value, origin, reload }
             }
             (None, Some(known)) if !known.example => {
@@ -131,9 +132,8 @@ pub(in crate::cli) fn render_toml(all: &[EffectiveSetting], origins: bool) -> St
     let longest = sections.iter().flat_map(|(_, lines)| lines).map(|(line, _)| line.chars().count());
     let width = longest.filter(|width| *width <= 44).max().unwrap_or_default();
     let text = |(section, lines): (&str, Vec<(String, String)>)| {
-        let line = |(line, origin): (String, String)| match origins {
-            true => format!("{line:width$}  # {origin}\n"),
-            false => line + "\n",
+        let line = |(line, origin): (String, String)| {
+            if origins { format!("{line:width$}  # {origin}\n") } else { line + "\n" }
         };
         format!("[{section}]\n{}", lines.into_iter().map(line).collect::<String>())
     };

@@ -24,7 +24,8 @@ fn reference_file_matches_defaults() {
 
 #[test]
 fn reference_file_lists_exactly_the_known_keys() {
-    let (mut section, mut documented) = (String::new(), Vec::new());
+    let mut section = String::new();
+    let mut documented = Vec::new();
     for line in DOCUMENTED.lines() {
         let line = line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line);
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
@@ -121,12 +122,14 @@ fn reload_applies_only_reloadable_settings() {
 
 #[test]
 fn reference_file_marks_reloadable_settings() {
-    let (mut section, mut comment) = ("", String::new());
+    let mut section = "";
+    let mut comment = String::new();
     for line in DOCUMENTED.lines() {
         if let Some(text) = line.strip_prefix("# ") {
             comment.push_str(text);
         } else if let Some(name) = line.strip_prefix('[') {
-            (section, comment) = (name.trim_end_matches(']'), String::new());
+            section = name.trim_end_matches(']');
+            comment = String::new();
         } else if let Some((name, _)) = line.trim_start_matches('#').split_once(" = ") {
             let key = format!("{section}.{name}");
             let (_, applies_on, _) = KEYS.iter().find(|(candidate, ..)| *candidate == key).unwrap();
@@ -270,7 +273,8 @@ fn range_errors_name_key_value_source_and_valid_range() {
             Err(error) => assert!(!wanted.is_empty() && error.starts_with(&format!("{name}: {wanted}")), "{error}"),
         }
     }
-    let (file, mut settings) = ("[cluster]\nr = 3\n", Settings::default());
+    let file = "[cluster]\nr = 3\n";
+    let mut settings = Settings::default();
     settings.apply_file(file, "q.toml").unwrap();
     settings.set("cluster.n", &RawValue::Text("2".into()), "the command line").unwrap();
     let error = settings.resolve().unwrap_err().to_string();
@@ -305,7 +309,8 @@ fn non_loopback_listener_requires_secret() {
 #[test]
 fn secrets_and_tokens_come_from_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (secret, token) = (dir.path().join("secret"), dir.path().join("token"));
+    let secret = dir.path().join("secret");
+    let token = dir.path().join("token");
     let secret_file = ("QUORATE_CLUSTER__SECRET_FILE", secret.to_str().unwrap());
     let token_file = ("QUORATE_NODE__ADMIN_TOKEN_FILE", token.to_str().unwrap());
     assert!(resolve(&[secret_file]).unwrap_err().contains("cannot be read"));

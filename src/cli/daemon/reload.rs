@@ -32,7 +32,8 @@ fn apply_reloadable(args: &ServerArgs, running: &mut RunningNode) -> Result<usiz
     let wanted = load(args)?.resolve().map_err(settings_failure)?;
     let next = running.settings.with_reloadable_from(&wanted.settings).map_err(settings_failure)?;
     let before = effective_settings(&running.settings);
-    let (now, requested) = (effective_settings(&next.settings), effective_settings(&wanted.settings));
+    let now = effective_settings(&next.settings);
+    let requested = effective_settings(&wanted.settings);
     let secrets = running.settings.config.cluster.secrets.clone();
     let credentials =
         running.reconfigure(next).map_err(|error| settings_failure(wanted.settings.error_with_origin(&error)))?;
@@ -47,7 +48,9 @@ fn apply_reloadable(args: &ServerArgs, running: &mut RunningNode) -> Result<usiz
         );
     }
     for (now, requested) in differing(&now, &requested) {
-        let (now, requested, setting) = (display_value(now), display_value(requested), now.key);
+        let requested = display_value(requested);
+        let setting = now.key;
+        let now = display_value(now);
         warn!(setting, now, asked = requested, "SIGHUP: this setting needs a restart to take effect");
     }
     let current_secrets = &running.settings.config.cluster.secrets;

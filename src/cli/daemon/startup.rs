@@ -21,9 +21,12 @@ const EXTENSION: Duration = Duration::from_secs(120);
 pub(crate) async fn report_until_ready(node: &Node, manager: &ServiceManager, clients: &str) {
     let clock = &node.env().clock;
     let began = clock.now();
-    let (mut reported, mut extend_at, mut has_started) = (String::new(), began, false);
+    let mut reported = String::new();
+    let mut extend_at = began;
+    let mut has_started = false;
     while let Err(reason) = node.ready() {
-        let (status, now) = (format!("not ready: {reason}"), clock.now());
+        let status = format!("not ready: {reason}");
+        let now = clock.now();
         let is_refused = matches!(node.join_state(), JoinState::Refused(_));
         if !has_started && (is_refused || now.since(began) >= DISCOVERY_TIME && node.awaits_operator()) {
             manager.ready(&status);

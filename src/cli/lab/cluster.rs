@@ -69,7 +69,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
     }
 
     async fn start_node(&self, node: usize) -> Result<(), LabError> {
-        let (mut env, network) = (self.platform.env(), Arc::clone(&self.network));
+        let mut env = self.platform.env();
+        let network = Arc::clone(&self.network);
         env.clock = Arc::new(PausableClock { inner: env.clock, network: Arc::clone(&network), node });
         let inner = self.platform.transport(&env, &network.addresses[node]).await?;
         let transport: Arc<dyn Transport> = Arc::new(ShapedTransport { inner, network, node, env: env.clone() });
@@ -132,7 +133,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
 
     /// Applies a disk fault to its nodes. The spec allows a disk only one fault at a time.
     async fn delay_flushes(&self, fault: &Fault, start: Mono) {
-        let (period, time) = (fault.period(), fault.by.map_or(FlushDelay::HANG, |by| by.0));
+        let period = fault.period();
+        let time = fault.by.map_or(FlushDelay::HANG, |by| by.0);
         let nodes = || (0..self.nodes.len()).filter(|node| self.spec.affects(fault, *node));
         let delays = || nodes().map(|node| &self.flush_delays[node]);
         sleep_until(&self.env, start + period.start).await;

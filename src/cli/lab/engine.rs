@@ -42,7 +42,8 @@ pub(crate) async fn simulate(
     setting: QuorumSetting,
     stop: &CancellationToken,
 ) -> Result<Measurement, LabError> {
-    let (spec, stop) = (spec.clone(), stop.clone());
+    let spec = spec.clone();
+    let stop = stop.clone();
     let simulation = move || {
         let plan = plan(Engine::Sim, &spec, setting);
         run_ordered(|time| run_cluster(Simulated::new(time, spec.seed, spec.node_count()), &plan, &stop))

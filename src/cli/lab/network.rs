@@ -58,7 +58,8 @@ impl Network {
     /// Returns the active faults of one kind, each with its remaining time.
     fn active(&self, kind: FaultKind) -> impl Iterator<Item = (&Fault, Duration)> {
         self.spec.faults.iter().filter(move |fault| fault.kind == kind).filter_map(|fault| {
-            let (elapsed, period) = (self.clock.now().since(*self.timeline_start.get()?), fault.period());
+            let elapsed = self.clock.now().since(*self.timeline_start.get()?);
+            let period = fault.period();
             period.contains(&elapsed).then(|| (fault, period.end - elapsed))
         })
     }
@@ -162,7 +163,9 @@ impl Clock for PausableClock {
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        let (sleep, network, node) = (self.inner.sleep(time), Arc::clone(&self.network), self.node);
+        let sleep = self.inner.sleep(time);
+        let network = Arc::clone(&self.network);
+        let node = self.node;
         Box::pin(async move {
             sleep.await;
             network.wait_while_paused(node).await;

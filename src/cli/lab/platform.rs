@@ -156,7 +156,8 @@ impl Clock for PreciseClock {
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        let (clock, end) = (Arc::clone(&self.0), self.now() + time);
+        let clock = Arc::clone(&self.0);
+        let end = self.now() + time;
         Box::pin(async move {
             if let Some(coarse) = end.since(clock.now()).checked_sub(TIMER_SLACK) {
                 clock.sleep(coarse).await;

@@ -45,7 +45,8 @@ impl FromIterator<bool> for Proportion {
         if samples == 0 {
             return Self { count, samples, share: None, ci95: [0.0, 1.0] };
         }
-        let (hits, all) = (count as f64, samples as f64);
+        let hits = count as f64;
+        let all = samples as f64;
         let margin = Z * (hits * (all - hits) / all + Z * Z / 4.0).sqrt();
         let ci95 = [-margin, margin].map(|offset| rounded((hits + Z * Z / 2.0 + offset) / (all + Z * Z)).abs());
         Self { count, samples, share: Some(rounded(hits / all)), ci95 }

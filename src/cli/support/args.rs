@@ -206,7 +206,7 @@ pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -232,7 +232,7 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// Options shared by `put` and `delete`.
@@ -297,7 +297,7 @@ pub(crate) struct GetArgs {
     #[arg(long)]
     pub(crate) explain: bool,
     #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -305,7 +305,7 @@ pub(crate) struct WhereArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -323,7 +323,7 @@ pub(crate) struct AdminArgs {
     )]
     pub(crate) admin_token_file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 impl AdminArgs {
@@ -331,15 +331,15 @@ impl AdminArgs {
     ///
     /// Includes values from the environment, which may differ for that command. Names the token file, never the token.
     pub(crate) fn connection_flags(&self) -> String {
-        let endpoints = Some(self.reach.endpoints.join(",")).filter(|urls| urls != DEFAULT_ENDPOINT);
+        let endpoints = Some(self.connection.endpoints.join(",")).filter(|urls| urls != DEFAULT_ENDPOINT);
         let admin = Some(self.admin.join(",")).filter(|urls| !urls.is_empty());
         let file = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let flags = [
             ("endpoint", endpoints),
             ("admin", admin),
             ("admin-token-file", file(&self.admin_token_file)),
-            ("token-file", file(&self.reach.credentials.token_file)),
-            ("ca-file", file(&self.reach.credentials.ca_file)),
+            ("token-file", file(&self.connection.credentials.token_file)),
+            ("ca-file", file(&self.connection.credentials.ca_file)),
         ];
         flags.into_iter().filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?)))).collect()
     }
@@ -354,7 +354,7 @@ mod tests {
         let admin_args = |endpoints: &[&str], admin: &[&str], file: Option<&str>| AdminArgs {
             admin: admin.iter().map(|url| (*url).to_owned()).collect(),
             admin_token_file: file.map(PathBuf::from),
-            reach: ConnectionArgs {
+            connection: ConnectionArgs {
                 credentials: CredentialArgs::default(),
                 endpoints: endpoints.iter().map(|url| (*url).to_owned()).collect(),
                 timeout: Duration::from_secs(1),

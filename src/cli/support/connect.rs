@@ -56,8 +56,9 @@ pub(crate) fn routed_client(
 /// Builds a client with the admin endpoints and token from the arguments.
 pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
     let admin = admin_urls(args);
-    let (token, has_address) = (admin_token(args)?, !admin.is_empty());
-    let client = client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
+    let token = admin_token(args)?;
+    let has_address = !admin.is_empty();
+    let client = client(&args.connection, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
     if !has_address {
         let text = "cannot derive the admin address from an endpoint that has a path or no port";
         return Err(Failure::new(Exit::Usage, text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
@@ -68,7 +69,7 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
 /// Returns the given admin addresses, or else those of the endpoints.
 pub(crate) fn admin_urls(args: &AdminArgs) -> Vec<String> {
     if args.admin.is_empty() {
-        args.reach.endpoints.iter().filter_map(|url| admin_url(&args.reach.credentials.url(url))).collect()
+        args.connection.endpoints.iter().filter_map(|url| admin_url(&args.connection.credentials.url(url))).collect()
     } else {
         args.admin.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
     }
@@ -107,8 +108,8 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
     let fetched = admin_client(args)?.status_with_degraded().await;
     let WithDegraded { view: Status { cluster, members, .. }, admin_addresses, .. } =
         fetched.map_err(|error| Failure::from_read_error(&error))?;
-    let (given, credentials) =
-        (if args.admin.is_empty() { &args.reach.endpoints } else { &args.admin }, &args.reach.credentials);
+    let given = if args.admin.is_empty() { &args.connection.endpoints } else { &args.admin };
+    let credentials = &args.connection.credentials;
     let identify = async |url: &String| {
         let status = client_of(args, Some(url.trim_end_matches('/').to_owned())).ok()?.status().await.ok()?;
         (status.cluster == cluster).then(|| (status.node, credentials.url(url)))
@@ -136,7 +137,7 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
 
 fn client_of(args: &AdminArgs, admin_url: Option<String>) -> Result<Client, Failure> {
     let token = admin_token(args)?;
-    client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (Vec::from_iter(admin_url), token))
+    client(&args.connection, |config| (config.admin_endpoints, config.admin_token) = (Vec::from_iter(admin_url), token))
 }
 
 /// The nodes that an admin command applies to.
@@ -197,11 +198,10 @@ impl<T> NodeResponse<T> {
 pub(crate) fn report_unreachable<T>(responses: &[NodeResponse<T>]) -> Result<(), Failure> {
     let silent: Vec<_> = responses.iter().filter_map(|one| Some((&one.node, one.unreached.as_ref()?))).collect();
     silent.iter().for_each(|(node, reason)| warn("note:", &format!("cannot query {node}: {reason}")));
-    match silent.len() == responses.len() {
-        true => {
-            Err(Failure::new(Exit::Failed, "no node could be queried", "`quorate members` shows which nodes are up"))
-        }
-        false => Ok(()),
+    if silent.len() == responses.len() {
+        Err(Failure::new(Exit::Failed, "no node could be queried", "`quorate members` shows which nodes are up"))
+    } else {
+        Ok(())
     }
 }
 

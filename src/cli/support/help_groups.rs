@@ -57,7 +57,8 @@ const HELP_SUMMARY: &str = "Print this message or the help of a command";
 /// Makes the help of `root` list its commands under headings, in lines of at most `width` columns.
 pub(crate) fn group_commands(root: Command, width: usize) -> Command {
     let styles = Styles::default();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let name_width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
     let indent = " ".repeat(name_width + 4);
     let entry = |name: &&str| {
@@ -81,7 +82,8 @@ pub(crate) fn group_commands(root: Command, width: usize) -> Command {
 
 /// Returns a command's description, followed by its other names.
 fn summary(command: &Command) -> Option<String> {
-    let (about, aliases) = (command.get_about()?, command.get_visible_aliases().collect::<Vec<_>>().join(", "));
+    let about = command.get_about()?;
+    let aliases = command.get_visible_aliases().collect::<Vec<_>>().join(", ");
     Some(if aliases.is_empty() { about.to_string() } else { format!("{about} [also: {aliases}]") })
 }
 

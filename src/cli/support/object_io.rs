@@ -120,7 +120,8 @@ pub(crate) fn seen_tag(etag: Option<ETag>) -> String {
 
 /// Returns example `quorate resolve` commands for the siblings in `seen`.
 pub(crate) fn resolve_commands(id: &ObjectId, seen: &ReadAnswer) -> String {
-    let (object, seen) = (format!("{} {}", id.bucket, quoted_key(id)), seen_tag(seen.etag));
+    let object = format!("{} {}", id.bucket, quoted_key(id));
+    let seen = seen_tag(seen.etag);
     ["--take 1", "--value VALUE", "--delete"]
         .map(|option| format!("  quorate resolve {object} {option} --seen {seen}"))
         .join("\n")

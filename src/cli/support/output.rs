@@ -287,7 +287,8 @@ pub(crate) fn result_label(result: Option<ReplicaResult>) -> String {
 /// Formats a byte count, such as `512 B`, `74.7 KiB` or `64 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut scaled, mut unit) = (bytes as f64, 0);
+    let mut scaled = bytes as f64;
+    let mut unit = 0;
     while scaled >= 1024.0 && unit + 1 < units.len() {
         scaled /= 1024.0;
         unit += 1;

@@ -14,7 +14,8 @@ pub(crate) struct Signals {
 impl Signals {
     /// Listens for SIGTERM and SIGINT only, because a server outlives its terminal.
     pub(crate) fn for_server() -> Result<Self, Failure> {
-        let (terminate, interrupt) = (listen_for(SignalKind::terminate())?, listen_for(SignalKind::interrupt())?);
+        let terminate = listen_for(SignalKind::terminate())?;
+        let interrupt = listen_for(SignalKind::interrupt())?;
         Ok(Self { terminate, interrupt, hangup: None })
     }
 

@@ -102,7 +102,8 @@ impl OutputStyle {
 
     /// Joins phrases, wrapping only between them, with a hanging indent of `indent` columns.
     pub(crate) fn join_phrases(self, phrases: &[String], indent: usize) -> String {
-        let (mut text, mut at) = (String::new(), indent);
+        let mut text = String::new();
+        let mut at = indent;
         for phrase in phrases {
             let wide = display_width(phrase);
             if !text.is_empty() && self.width.is_some_and(|width| at + GAP + wide > width) {

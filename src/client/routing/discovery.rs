@@ -39,7 +39,8 @@ enum FetchError {
 impl Client {
     /// Does the work that is due.
     pub(super) async fn run_discovery(&self, table_due: &mut Mono) {
-        let (router, clock) = (&self.inner.router, &self.inner.env.clock);
+        let router = &self.inner.router;
+        let clock = &self.inner.env.clock;
         self.check_addresses().await;
         let known = router.topology.load_full();
         let newest_layout = router.newest_layout.swap(0, Relaxed);
@@ -109,7 +110,8 @@ impl Client {
 
     /// Checks the unconfirmed members whose backoff has ended. Each is usable as soon as its own check passes.
     async fn check_addresses(&self) {
-        let (topology, now) = (self.inner.router.topology.load_full(), self.inner.env.clock.now());
+        let topology = self.inner.router.topology.load_full();
+        let now = self.inner.env.clock.now();
         let members = topology.iter().flat_map(|topology| topology.members());
         let due: Vec<_> = members.filter(|member| member.is_check_due(now)).cloned().collect();
         stream::iter(due).for_each_concurrent(MAX_CONCURRENT_CHECKS, |member| self.check_address(member)).await;

@@ -59,7 +59,8 @@ impl Topology {
     pub(super) fn new(table: RoutingTable, source: TableSource<'_>, previous: Option<&Self>) -> Option<Self> {
         let grid = Grid::new(u32::try_from(table.partitions.len()).ok()?).ok()?;
         let member = |listed: &RoutingMember| {
-            let (id, url) = (HeaderValue::try_from(&listed.id).ok()?, member_url(&listed.address, source)?);
+            let id = HeaderValue::try_from(&listed.id).ok()?;
+            let url = member_url(&listed.address, source)?;
             let known = previous.into_iter().flat_map(Self::members).find(|known| known.id == id && known.url == url);
             Some(known.cloned().unwrap_or_else(|| Arc::new(Member::new(listed.name.clone(), id, url))))
         };

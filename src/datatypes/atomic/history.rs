@@ -164,7 +164,8 @@ impl History {
         }
         let mut history = Self { evicted: Version(from.try_get_u128()?), ..Self::default() };
         for _ in 0..from.try_get_u8()? {
-            let (proposer, attempt) = (from.try_get_u64()?, from.try_get_u64()?);
+            let proposer = from.try_get_u64()?;
+            let attempt = from.try_get_u64()?;
             history.attempts.push(AttemptRecord { proposer, attempt, version: Version(from.try_get_u128()?) });
         }
         while from.has_remaining() {
@@ -176,8 +177,11 @@ impl History {
 
 fn decode_request(from: &mut Bytes) -> Result<RequestRecord, UnreadableHistory> {
     let request = Idempotency { id: from.try_get_u64()?, fingerprint: from.try_get_u32()? };
-    let (route, at, version) = (from.try_get_u16()?, Wall(from.try_get_u64()?), Version(from.try_get_u128()?));
-    let (rejection, flags) = (from.try_get_u8()?, from.try_get_u8()?);
+    let route = from.try_get_u16()?;
+    let at = Wall(from.try_get_u64()?);
+    let version = Version(from.try_get_u128()?);
+    let rejection = from.try_get_u8()?;
+    let flags = from.try_get_u8()?;
     let expires_at = (flags & EXPIRES != 0).then(|| from.try_get_u64()).transpose()?.map(Wall);
     let output_len = usize::from(from.try_get_u8()?);
     if output_len > from.remaining() {

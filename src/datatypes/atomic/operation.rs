@@ -96,7 +96,8 @@ pub(crate) struct Applied {
 impl Applied {
     /// Creates the result of an operation that left the key with `entry`. It does not include that.
     pub(crate) fn new(output: Result<Bytes, Rejection>, version: Version, entry: Option<&Entry>) -> Self {
-        let (exists, expires_at) = (entry.is_some(), entry.and_then(|entry| entry.expires_at));
+        let exists = entry.is_some();
+        let expires_at = entry.and_then(|entry| entry.expires_at);
         Self { output, version, exists, expires_at, entry: None, replayed: false, lock: None, gc_epoch: 0, backlog: 0 }
     }
 

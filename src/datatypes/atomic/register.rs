@@ -92,7 +92,8 @@ impl Register {
         pages: &Pages,
     ) -> Vec<Applied> {
         self.history.trim(moment.is_time_known.then_some(moment.now), moment.idempotency_window);
-        let (operations, mut results): (Vec<_>, Vec<Applied>) = (operations.into_iter().collect(), Vec::new());
+        let operations: Vec<_> = operations.into_iter().collect();
+        let mut results: Vec<Applied> = Vec::new();
         for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
             let shared = (group.len() > 1).then(|| self.execute_together(group, moment, pages)).flatten();
             match shared {
@@ -102,7 +103,8 @@ impl Register {
             }
         }
         // One caller is enough to flush a small backlog.
-        let (backlog, mut is_last) = (self.entry.as_ref().map_or(0, backlog_of), true);
+        let backlog = self.entry.as_ref().map_or(0, backlog_of);
+        let mut is_last = true;
         for (_, applied) in
             operations.iter().zip(&mut results).rev().filter(|((own, _), _)| matches!(own.action, Action::Redis(_)))
         {
@@ -176,9 +178,10 @@ impl Register {
         if let Some(request) = operation.idempotency
             && let Some(earlier) = self.history.request(request.id)
         {
-            return match earlier.request == request {
-                true => Applied { replayed: true, ..earlier.applied.clone() },
-                false => self.result(Err(Rejection::KeyReused)),
+            return if earlier.request == request {
+                Applied { replayed: true, ..earlier.applied.clone() }
+            } else {
+                self.result(Err(Rejection::KeyReused))
             };
         }
         if let Some(first) = operation.first_attempt
@@ -186,7 +189,8 @@ impl Register {
         {
             return self.result(Err(Rejection::RetryTooOld));
         }
-        let (current, next) = (self.entry.as_ref(), self.next_version(moment));
+        let current = self.entry.as_ref();
+        let next = self.next_version(moment);
         let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
         let output = output.map(|(change, output)| {
             self.change(change, next);

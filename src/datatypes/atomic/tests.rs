@@ -160,7 +160,9 @@ proptest! {
             all.merge(object, &MergeRules::default());
             all
         });
-        let (mut acceptors, mut proposals, mut all) = ([Object::new(), Object::new(), Object::new()], vec![], vec![]);
+        let mut acceptors = [Object::new(), Object::new(), Object::new()];
+        let mut proposals = vec![];
+        let mut all = vec![];
         for (at, step) in steps {
             let own = acceptors[at].highest().filter(|sibling| sibling.dot.actor == ActorId(at as u64));
             acceptors[at] = match (step, own.and_then(|sibling| sibling.rank())) {
@@ -184,7 +186,8 @@ proptest! {
 fn lock_of(version: u128) -> crate::protocol::types::lock::Lock {
     use crate::protocol::types::lock::{Age, AttemptId, Lock, SlotId};
     let slot = SlotId { store: crate::protocol::types::StoreId::from_bits(1), index: 2 };
-    let (attempt, age) = (AttemptId { slot, version: Version(version) }, Age { began: Wall(3), tiebreak: 4 });
+    let attempt = AttemptId { slot, version: Version(version) };
+    let age = Age { began: Wall(3), tiebreak: 4 };
     Lock { attempt, age, patience: Duration::from_millis(5), taken_at: Wall(0), next: Version(0) }
 }
 
@@ -194,7 +197,8 @@ fn step(step: Step) -> Operation {
 
 #[test]
 fn locked_key_neither_changes_nor_expires_until_its_own_release() {
-    let (mut register, lock) = (Register::default(), lock_of(7));
+    let mut register = Register::default();
+    let lock = lock_of(7);
     let brief = Action::Put(Entry::default(), Expiry::After(Duration::from_millis(1)));
     let before = run(&mut register, &Operation::new(brief), START).version;
     let next = run(&mut register, &step(Step::Lock { lock, known: None, yields: false }), START).lock.unwrap().next;
@@ -216,7 +220,8 @@ fn locked_key_neither_changes_nor_expires_until_its_own_release() {
 
 #[test]
 fn proposer_recognises_its_own_lock_after_a_rival_has_adopted_it() {
-    let (mut attempts, lock) = (Attempts::new(1), step(Step::Lock { lock: lock_of(7), known: None, yields: false }));
+    let mut attempts = Attempts::new(1);
+    let lock = step(Step::Lock { lock: lock_of(7), known: None, yields: false });
     let (proposed, results) = attempts.next(Register::default(), [(&lock, 0)], 1, START, &Pages::default()).unwrap();
     assert_eq!(attempts.next(proposed.clone(), [(&lock, 0)], 2, START, &Pages::default()), Some((proposed, results)));
 }

@@ -28,7 +28,8 @@ impl Sequence {
         if let Some(key) = stored.pages.recall_cursor((stored.tree, cursor)) {
             return self.rank(&key);
         }
-        let (units, hash) = ((cursor >> HASH_BITS) as usize, cursor % (1 << HASH_BITS));
+        let units = (cursor >> HASH_BITS) as usize;
+        let hash = cursor % (1 << HASH_BITS);
         let old = units.min(EXACT_BELOW) + units.saturating_sub(EXACT_BELOW) * STEP;
         let step = if old < EXACT_BELOW { 1 } else { STEP };
         for distance in DISTANCES {

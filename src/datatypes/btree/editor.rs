@@ -36,7 +36,9 @@ pub(super) struct Editor<'a> {
 
 impl<'a> Editor<'a> {
     pub(super) fn new(pages: &'a Pages, tree: TreeId, next_page: usize, stamp: u64, page_bytes: usize) -> Self {
-        let (written, free, missing) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        let written = BTreeMap::new();
+        let free = Vec::new();
+        let missing = BTreeSet::new();
         Self { pages, tree, stamp, page_bytes, next_page, written, free, missing, large: 0, patches: 0 }
     }
 
@@ -90,14 +92,16 @@ impl<'a> Editor<'a> {
         };
         let (index, before) = locate(children, (splice.range.end - start).saturating_sub(1));
         if let Some(patched) = self.patched(&children[index], start + before, splice) {
-            (children[index], splice.range.end) = (patched, splice.range.start);
+            children[index] = patched;
+            splice.range.end = splice.range.start;
             self.patches += 1;
             return splice.items.clear();
         }
         // Skipping a missing page lets the run find the other missing ones.
         let Some(mut child) = self.take(&children[index]) else { return drop(self.take_end(splice, start + before)) };
         self.edit(&mut child, start + before, splice);
-        let (mut replaced, other) = (index..index + 1, index.checked_sub(1).unwrap_or(1));
+        let mut replaced = index..index + 1;
+        let other = index.checked_sub(1).unwrap_or(1);
         if self.is_underfull(&child)
             && let Some(neighbour) = children.get(other).and_then(|neighbour| self.take(neighbour))
         {
@@ -123,7 +127,8 @@ impl<'a> Editor<'a> {
         let removed: usize = items.range(range.clone()).map(|item| item.size()).sum();
         items.remove(range.clone());
         splice.items.iter().rev().for_each(|item| items.insert(range.start, item.clone()));
-        let (count, bytes) = (items.len(), leaf.bytes + splice.items.iter().map(Item::size).sum::<usize>() - removed);
+        let count = items.len();
+        let bytes = leaf.bytes + splice.items.iter().map(Item::size).sum::<usize>() - removed;
         let mut patch = Vec::new();
         Splice::put_all(&items.splices(stored_count), &mut patch);
         // A leaf that has shrunk is written, which frees the removed items and merges it.
@@ -149,9 +154,12 @@ impl<'a> Editor<'a> {
 
     /// Reads a stored page with its patch, and counts its cost.
     fn read(&mut self, child: &Child) -> Option<Node> {
-        let node = self.pages.get(self.tree, child).map(|page| match child.patch.is_empty() {
-            true => page.to_node(),
-            false => Node::Leaf(open_leaf(self.pages, self.tree, child).0.iter().collect()),
+        let node = self.pages.get(self.tree, child).map(|page| {
+            if child.patch.is_empty() {
+                page.to_node()
+            } else {
+                Node::Leaf(open_leaf(self.pages, self.tree, child).0.iter().collect())
+            }
         });
         let is_counted = node.is_none() && !self.missing.insert(child.number);
         let bytes = match &node {
@@ -206,14 +214,18 @@ fn join(first: Node, second: Node) -> Node {
 
 /// Divides entries into parts of similar size. Each has at most `max_bytes`, unless that leaves fewer than `min_len` entries.
 fn divide<T>(entries: Vec<T>, size: fn(&T) -> usize, min_len: usize, max_bytes: usize) -> impl Iterator<Item = Vec<T>> {
-    let (mut left, mut entries) = (entries.iter().map(size).sum::<usize>(), entries.into_iter());
+    let mut left = entries.iter().map(size).sum::<usize>();
+    let mut entries = entries.into_iter();
     std::iter::from_fn(move || {
-        let (rest, share) = (entries.as_slice(), left.div_ceil(left.div_ceil(max_bytes).max(1)));
-        let (mut len, mut bytes) = (0, 0);
+        let rest = entries.as_slice();
+        let share = left.div_ceil(left.div_ceil(max_bytes).max(1));
+        let mut len = 0;
+        let mut bytes = 0;
         while let Some(next) = rest.get(len).map(size)
             && (len < min_len || (bytes < share && bytes + next <= max_bytes) || rest.len() < len + min_len)
         {
-            (len, bytes) = (len + 1, bytes + next);
+            len += 1;
+            bytes += next;
         }
         left -= bytes;
         (len > 0).then(|| entries.by_ref().take(len).collect())

@@ -127,8 +127,12 @@ impl Child {
     }
 
     pub(super) fn get(from: &mut Bytes) -> Option<Self> {
-        let (number, stamp, height) = (get_len(from)?, from.try_get_u64().ok()?, from.try_get_u8().ok()?);
-        let (count, bytes, key_start) = (get_len(from)?, get_len(from)?, get_bytes(from)?);
+        let number = get_len(from)?;
+        let stamp = from.try_get_u64().ok()?;
+        let height = from.try_get_u8().ok()?;
+        let count = get_len(from)?;
+        let bytes = get_len(from)?;
+        let key_start = get_bytes(from)?;
         let (height, patch) = if height == PATCHED_LEAF { (0, get_bytes(from)?) } else { (height, Bytes::new()) };
         Some(Self { number, stamp, height, count, bytes, key_start, patch })
             .filter(|child| child.decode_patch().is_some())
@@ -137,7 +141,8 @@ impl Child {
 
 /// Returns the index of the child that has `position`, or of the last one, and the number of items before it.
 pub(super) fn locate(children: &[Child], position: usize) -> (usize, usize) {
-    let (mut index, mut before) = (0, 0);
+    let mut index = 0;
+    let mut before = 0;
     while index + 1 < children.len() && before + children[index].count <= position {
         (index, before) = (index + 1, before + children[index].count);
     }
@@ -209,7 +214,8 @@ impl Page {
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         let mut from = Bytes::copy_from_slice(stored);
         from.try_get_u8().ok().filter(|format| *format == FORMAT)?;
-        let (stamp, height) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?);
+        let stamp = from.try_get_u64().ok()?;
+        let height = from.try_get_u8().ok()?;
         let (content, overhead) = if height == 0 {
             let mut rest = &from[..];
             let count = get_len(&mut rest)?;

@@ -102,7 +102,8 @@ impl Pages {
 
     /// Returns a page, or records that it is missing.
     pub(super) fn get(&self, tree: TreeId, child: &Child) -> Option<Arc<Page>> {
-        let (mut state, wanted) = (self.0.state.lock(), child.in_tree(tree));
+        let mut state = self.0.state.lock();
+        let wanted = child.in_tree(tree);
         if let Some(page) = state.held.get(&wanted) {
             return Some(Arc::clone(page));
         }
@@ -153,7 +154,8 @@ impl Pages {
     /// Ends a run, and returns the pages to load before the next.
     pub(crate) fn take_missing(&self) -> Vec<PageRef> {
         let mut state = self.0.state.lock();
-        (state.is_incomplete, state.missing_bytes) = (false, 0);
+        state.is_incomplete = false;
+        state.missing_bytes = 0;
         std::mem::take(&mut state.missing)
     }
 

@@ -53,7 +53,8 @@ impl Part {
 
     /// Applies the first `count` splices, until the editor's cost reaches `limit`.
     fn flush(&mut self, editor: &mut Editor<'_>, count: usize, limit: usize) {
-        let (later, before) = (self.splices.split_off(count), self.stored_count());
+        let later = self.splices.split_off(count);
+        let before = self.stored_count();
         // Going backwards keeps the positions of the earlier splices valid.
         while let Some(splice) = self.splices.last_mut().filter(|_| editor.cost() < limit) {
             editor.step(&mut self.top, splice);
@@ -140,7 +141,8 @@ impl Root {
     pub(crate) fn flush(&mut self, pages: &Pages, Flush { stamp, page_bytes }: Flush) -> Vec<(usize, Option<Bytes>)> {
         pages.begin_flush();
         let max_pages = (self.buffered_bytes() / PAGE_BYTES).clamp(FLUSH_PAGES, MAX_FLUSH_PAGES);
-        let (mut editor, count) = (Editor::new(pages, self.tree, self.next_page, stamp, page_bytes), self.parts.len());
+        let mut editor = Editor::new(pages, self.tree, self.next_page, stamp, page_bytes);
+        let count = self.parts.len();
         for (done, part) in (1..).zip(&mut self.parts) {
             let limit = (max_pages * done / count).max(editor.cost() + 1);
             // A random splice is probably where the buffer is dense, so each page takes more changes.
@@ -162,7 +164,8 @@ impl Root {
 
     pub(crate) fn decode(mut from: Bytes) -> Option<Self> {
         from.try_get_u8().ok().filter(|format| *format == FORMAT)?;
-        let (tree, next_page) = (TreeId(from.try_get_u128().ok()?), get_len(&mut from)?);
+        let tree = TreeId(from.try_get_u128().ok()?);
+        let next_page = get_len(&mut from)?;
         Some(Self { tree, next_page, origin: from.try_get_i64().ok()?, parts: get_list(&mut from, Part::get)? })
     }
 }

@@ -47,7 +47,8 @@ impl FromIterator<Item> for Sequence {
 impl Sequence {
     /// `splices` must be in order and within the tree.
     pub(super) fn new(stored: Option<StoredTree>, splices: Vec<Splice>) -> Self {
-        let (count, mut next) = (stored.as_ref().map_or(0, |stored| stored.top.count), 0);
+        let count = stored.as_ref().map_or(0, |stored| stored.top.count);
+        let mut next = 0;
         let mut sequence = Self { stored, ..Self::default() };
         for Splice { range, items } in splices {
             sequence.push(Piece::Stored(next..range.start));
@@ -72,7 +73,9 @@ impl Sequence {
 
     /// Returns the differences from a stored tree with `count` items.
     pub(super) fn splices(&self, count: usize) -> Vec<Splice> {
-        let (mut splices, mut next, mut items) = (Vec::new(), 0, Vec::new());
+        let mut splices = Vec::new();
+        let mut next = 0;
+        let mut items = Vec::new();
         for piece in self.pieces.iter().chain([&Piece::Stored(count..count)]) {
             match piece {
                 Piece::Buffered(buffered) => items.extend_from_slice(buffered),
@@ -113,7 +116,8 @@ impl Sequence {
     fn locate(&self, mut position: usize) -> (usize, usize) {
         let mut index = 0;
         while let Some(len) = self.pieces.get(index).map(Piece::len).filter(|len| *len <= position) {
-            (index, position) = (index + 1, position - len);
+            index += 1;
+            position -= len;
         }
         (index, position)
     }
@@ -133,7 +137,9 @@ impl Sequence {
 
     /// Returns a lower bound on the size of the keys and values in `range`, without reading a leaf.
     pub(crate) fn min_bytes(&self, range: Range<usize>) -> usize {
-        let ((index, mut skipped), mut left, mut bytes) = (self.locate(range.start), range.len(), 0);
+        let (index, mut skipped) = self.locate(range.start);
+        let mut left = range.len();
+        let mut bytes = 0;
         for piece in &self.pieces[index..] {
             let part = std::mem::take(&mut skipped)..piece.len();
             let part = part.start..part.end.min(part.start + left);
@@ -154,7 +160,8 @@ impl Sequence {
     pub(crate) fn insert(&mut self, position: usize, item: Item) {
         let (mut index, mut offset) = self.locate(position);
         if let (0, Some(Piece::Buffered(before))) = (offset, self.pieces[..index].last()) {
-            (index, offset) = (index - 1, before.len());
+            index -= 1;
+            offset = before.len();
         }
         self.len += 1;
         match self.pieces.get_mut(index) {
@@ -177,13 +184,17 @@ impl Sequence {
 
     /// Removes the items in `range`, which must exist, without reading them.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
-        let ((first, mut offset), mut left) = (self.locate(range.start), range.len());
-        let (mut end, mut kept) = (first, Vec::new());
+        let (first, mut offset) = self.locate(range.start);
+        let mut left = range.len();
+        let mut end = first;
+        let mut kept = Vec::new();
         self.len -= left;
         while left > 0 {
             let piece = std::mem::replace(&mut self.pieces[end], Piece::Stored(0..0));
             let removed = offset..piece.len().min(offset + left);
-            (end, offset, left) = (end + 1, 0, left - removed.len());
+            end += 1;
+            offset = 0;
+            left -= removed.len();
             match piece {
                 whole if whole.len() == removed.len() => {}
                 Piece::Buffered(mut items) => {
@@ -202,7 +213,8 @@ impl Sequence {
 
     /// Removes the items at `positions`, which ascend, in one pass.
     pub(crate) fn remove_each(&mut self, positions: impl IntoIterator<Item = usize>) {
-        let (mut positions, mut start) = (positions.into_iter().peekable(), 0);
+        let mut positions = positions.into_iter().peekable();
+        let mut start = 0;
         self.len = 0;
         for mut piece in std::mem::take(&mut self.pieces) {
             let end = start + piece.len();

@@ -19,7 +19,8 @@ pub(crate) struct Disk {
 impl Disk {
     /// Runs `work` until it lacks no page. Also returns the number of pages that it read.
     pub(crate) fn read<T>(&self, mut work: impl FnMut(&Pages) -> T) -> (T, usize) {
-        let (pages, mut count) = (Pages::default(), 0);
+        let pages = Pages::default();
+        let mut count = 0;
         loop {
             let result = work(&pages);
             if !pages.is_incomplete() {
@@ -116,7 +117,9 @@ fn seeds() -> impl Iterator<Item = (StdRng, usize)> {
 #[test]
 fn sequence_behaves_like_a_vector() {
     for (mut random, page_bytes) in seeds() {
-        let (mut disk, mut root, mut plain) = (Disk::default(), Root::new(TreeId(1)), Vec::new());
+        let mut disk = Disk::default();
+        let mut root = Root::new(TreeId(1));
+        let mut plain = Vec::new();
         for step in 0..400 {
             let start = [0, plain.len(), random.random_range(0..=plain.len())][random.random_range(0..3)];
             let range = start..plain.len().min(start + [1, 5, 300][random.random_range(0..9) / 4]);
@@ -155,7 +158,9 @@ fn sequence_behaves_like_a_vector() {
 #[test]
 fn sequence_behaves_like_a_sorted_map() {
     for (mut random, page_bytes) in seeds() {
-        let (mut disk, mut root, mut plain) = (Disk::default(), Root::new(TreeId(1)), BTreeMap::new());
+        let mut disk = Disk::default();
+        let mut root = Root::new(TreeId(1));
+        let mut plain = BTreeMap::new();
         for step in 0..1200 {
             // A branch holds only the start of the long keys.
             let number = random.random_range(0..500);
@@ -180,7 +185,8 @@ fn sequence_behaves_like_a_sorted_map() {
 
 /// Returns a tree of the even members below `2 * count`, with an empty buffer.
 fn filled(count: usize, page_bytes: usize) -> (Disk, Root) {
-    let (mut disk, mut root) = (Disk::default(), Root::new(TreeId(1)));
+    let mut disk = Disk::default();
+    let mut root = Root::new(TreeId(1));
     root.close(&[&(0..count).map(|number| member(2 * number)).collect()]);
     while root.backlog() > 0 {
         // Only a buffer of many pages gets a larger flush.
@@ -209,8 +215,10 @@ fn commands_touch_one_path_and_trimming_frees_the_pages() {
 #[test]
 fn scattered_writes_share_page_writes() {
     const WRITES: usize = 12_000;
-    let ((mut disk, mut root), mut random) = (filled(200_000, super::PAGE_BYTES), StdRng::seed_from_u64(1));
-    let (mut plain, mut written): (BTreeSet<_>, _) = ((0..200_000).map(|number| 2 * number).collect(), 0);
+    let (mut disk, mut root) = filled(200_000, super::PAGE_BYTES);
+    let mut random = StdRng::seed_from_u64(1);
+    let mut plain: BTreeSet<_> = (0..200_000).map(|number| 2 * number).collect();
+    let mut written = 0;
     for _ in 0..WRITES / 100 {
         let numbers: Vec<usize> = (0..100).map(|_| random.random_range(0..400_000)).collect();
         disk.change(&mut root, |own| {
@@ -227,7 +235,9 @@ fn scattered_writes_share_page_writes() {
 
 #[test]
 fn large_items_are_scanned_trimmed_and_swept_within_the_read_limit() {
-    let (mut disk, mut root, value) = (Disk::default(), Root::new(TreeId(1)), Bytes::from(vec![0; 600 << 10]));
+    let mut disk = Disk::default();
+    let mut root = Root::new(TreeId(1));
+    let value = Bytes::from(vec![0; 600 << 10]);
     root.close(&[&(0..150).map(|number| Item { value: value.clone(), ..member(number) }).collect()]);
     let flush_all = |disk: &mut Disk, root: &mut Root| {
         while root.backlog() > 0 {
@@ -292,13 +302,17 @@ fn scan_continues_on_any_node_and_never_skips_a_key() {
 
 #[test]
 fn stored_forms_are_stable_and_truncated_ones_are_rejected() {
-    let (mut disk, mut root) = (Disk::default(), Root::new(TreeId(7)));
+    let mut disk = Disk::default();
+    let mut root = Root::new(TreeId(7));
     disk.change(&mut root, |sequence| sequence.put(Item { key: "k".into(), value: "v".into() }));
     disk.flush(&mut root, 100);
     disk.change(&mut root, |sequence| sequence.put(Item { key: "l".into(), value: "w".into() }));
-    let (stamp, page, encoded) = (1_u64.to_be_bytes(), &disk.pages[&0], root.encode());
+    let stamp = 1_u64.to_be_bytes();
+    let page = &disk.pages[&0];
+    let encoded = root.encode();
     assert_eq!(page[..], [&[1][..], &stamp, b"\0\x01\x01k\x01v"].concat());
-    let (start, top) = ([&[1][..], &7_u128.to_be_bytes(), &[1], &[0; 8]].concat(), [&[1, 0][..], &stamp].concat());
+    let start = [&[1][..], &7_u128.to_be_bytes(), &[1], &[0; 8]].concat();
+    let top = [&[1, 0][..], &stamp].concat();
     assert_eq!(encoded, [&start[..], &[1], &top, b"\0\x01\x02\x01k", b"\x01\x01\0\x01\x01l\x01w"].concat());
     assert!((0..page.len()).all(|len| Page::decode(&page[..len]).is_none()));
     assert!((0..encoded.len()).all(|len| Root::decode(encoded[..len].to_vec().into()).is_none()));

@@ -7,7 +7,8 @@ pub(crate) fn glob_matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     while pattern.first() != Some(&b'*') {
         let [byte, rest @ ..] = text else { return pattern.is_empty() };
         let Some(tail) = match_byte(pattern, *byte) else { return false };
-        (pattern, text) = (tail, rest);
+        pattern = tail;
+        text = rest;
     }
     // The earliest match of each segment leaves the most text for the later ones.
     while let [b'*', after_star @ ..] = pattern {
@@ -68,9 +69,10 @@ impl<'a> Segment<'a> {
     }
 
     fn find(&self, text: &[u8]) -> Option<usize> {
-        match self.is_plain {
-            true => memchr::memmem::find(text, self.pattern),
-            false => text.windows(self.width).position(|window| self.matches(window)),
+        if self.is_plain {
+            memchr::memmem::find(text, self.pattern)
+        } else {
+            text.windows(self.width).position(|window| self.matches(window))
         }
     }
 }
@@ -126,7 +128,8 @@ mod tests {
         };
         let mut matched = 0;
         for _ in 0..100_000 {
-            let (pattern, text) = (random(b"aab***?[]^-\\"), random(b"aaabb*]\\"));
+            let pattern = random(b"aab***?[]^-\\");
+            let text = random(b"aaabb*]\\");
             let expected = matches_by_backtracking(&pattern, &text);
             assert_eq!(glob_matches(&pattern, &text), expected, "{} {}", pattern.escape_ascii(), text.escape_ascii());
             matched += usize::from(expected);

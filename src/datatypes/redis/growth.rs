@@ -77,16 +77,16 @@ impl GrowthCheck {
         {
             return command.execute(slot, args);
         }
-        match command.adds_data(args) {
-            true if !self.has_removed => Err(CommandError::BucketFull),
-            true if self.fullness == Fullness::Overfull => Err(CommandError::BucketOverfull),
-            false if self.fullness == Fullness::Overfull && command.adds_consumer() => {
-                Err(CommandError::BucketOverfull)
-            }
-            _ => command
-                .execute(slot, args)
-                .inspect(|reply| self.has_removed |= !found_nothing(reply) && !UNPROVEN.contains(&command.name)),
+        let adds_data = command.adds_data(args);
+        if adds_data && !self.has_removed {
+            return Err(CommandError::BucketFull);
         }
+        if self.fullness == Fullness::Overfull && (adds_data || command.adds_consumer()) {
+            return Err(CommandError::BucketOverfull);
+        }
+        command
+            .execute(slot, args)
+            .inspect(|reply| self.has_removed |= !found_nothing(reply) && !UNPROVEN.contains(&command.name))
     }
 }
 

@@ -145,7 +145,8 @@ impl Program {
         if self.watched.is_some_and(|watched| watched != version) {
             return Err(Rejection::ConditionFailed);
         }
-        let (pages, mut slot) = (context.pages, Slot::new(Keys::One(self.keys().next(), current), context));
+        let pages = context.pages;
+        let mut slot = Slot::new(Keys::One(self.keys().next(), current), context);
         match self.execute(&mut slot) {
             Ok(output) => match slot.into_change() {
                 _ if pages.is_incomplete() => Ok((Change::Keep, OTHER_KEYS.into())),
@@ -178,7 +179,8 @@ impl Program {
     pub(crate) fn run_across(
         &self,
         read: Source<'_>,
-        (listings, requests): (&Listings, &mut Requests),
+        listings: &Listings,
+        requests: &mut Requests,
         context: Context<'_>,
         tree_seed: Option<u128>,
     ) -> Result<(Vec<(Bytes, Change)>, Bytes), Rejection> {

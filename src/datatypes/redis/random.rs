@@ -39,7 +39,8 @@ impl Random {
                 // The start of a shuffle, which stores only the positions that it has swapped.
                 let mut swapped = BTreeMap::new();
                 let choose = |index: usize| {
-                    let (other, own) = (index + self.below(len - index), swapped.get(&index).copied().unwrap_or(index));
+                    let other = index + self.below(len - index);
+                    let own = swapped.get(&index).copied().unwrap_or(index);
                     swapped.insert(other, own).unwrap_or(other)
                 };
                 Ok((0..count).map(choose).collect())

@@ -220,7 +220,8 @@ pub(crate) fn split_replies(mut output: Bytes) -> impl Iterator<Item = Bytes> {
 }
 
 fn first_reply_len(encoded: &[u8]) -> Option<usize> {
-    let (mut end, mut missing) = (0_usize, 1_usize);
+    let mut end = 0_usize;
+    let mut missing = 1_usize;
     while missing > 0 {
         let (marker, rest) = encoded.get(end..)?.split_first()?;
         let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];

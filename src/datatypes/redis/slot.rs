@@ -167,7 +167,8 @@ impl<'a> Slot<'a> {
             self.original_bytes += entry.as_ref().map_or(0, readable_bytes);
             KeyCopy { original: entry.clone().map(Cow::Owned), entry, ..KeyCopy::default() }
         });
-        let (key, copy) = (self.selected.replace(Cow::Owned(key.clone())), std::mem::replace(&mut self.copy, copy));
+        let key = self.selected.replace(Cow::Owned(key.clone()));
+        let copy = std::mem::replace(&mut self.copy, copy);
         self.others.extend(key.map(|key| (key.into_owned(), copy)));
         self.budget.spend_allowance(STEPS_PER_KEY)?;
         Ok(self)
@@ -220,7 +221,9 @@ impl<'a> Slot<'a> {
     }
 
     pub(super) fn import(&mut self, entry: Entry) {
-        (self.copy.entry, self.copy.collection, self.copy.is_overwritten) = (Some(entry), None, true);
+        self.copy.entry = Some(entry);
+        self.copy.collection = None;
+        self.copy.is_overwritten = true;
     }
 
     /// Replaces a value of any type, with its attributes and expiry, by a collection.
@@ -281,7 +284,8 @@ impl<'a> Slot<'a> {
     /// Changes a string and keeps its attributes. A new key gets `content_type`.
     pub(super) fn update_string(&mut self, value: Bytes, content_type: Option<&str>) {
         let entry = self.copy.entry.take().unwrap_or_else(|| self.new_entry(content_type));
-        (self.copy.entry, self.copy.is_overwritten) = (Some(Entry { value, ..entry }), true);
+        self.copy.entry = Some(Entry { value, ..entry });
+        self.copy.is_overwritten = true;
     }
 
     /// Checks the length of a string that grows, before it is allocated.

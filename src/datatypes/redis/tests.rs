@@ -42,13 +42,15 @@ impl Key {
     }
 
     fn holding(value_type: ValueType, value: &str) -> Self {
-        let (value, content_type) = (value.to_owned().into(), value_type.content_type().map(str::to_owned));
+        let value = value.to_owned().into();
+        let content_type = value_type.content_type().map(str::to_owned);
         Self { entry: Some(Entry { value, content_type, ..Entry::default() }), ..Self::new() }
     }
 
     /// Applies a program, and returns its output with spaces for line breaks.
     fn apply(&mut self, program: Program) -> Result<String, Rejection> {
-        let (max_value, default_ttl) = (self.max_value, self.default_ttl);
+        let max_value = self.max_value;
+        let default_ttl = self.default_ttl;
         let operation = Operation { max_value, default_ttl, ..Operation::new(Action::Redis(program)) };
         let (change, output) = operation.apply(self.entry.as_ref(), self.version, NOW, &Pages::default())?;
         match change {
@@ -79,7 +81,8 @@ fn collections_keep_their_stored_form() {
         ("ZADD k 2 a 0.1 b", "zset", r#"[["b",0.1],["a",2]]"#, "ZCARD k"),
     ];
     for (command, name, json, count) in cases {
-        let (mut key, mut program) = (Key::new(), program(command));
+        let mut key = Key::new();
+        let mut program = program(command);
         program.commands[0].iter_mut().filter(|arg| *arg == "BINARY").for_each(|arg| *arg = vec![0xff].into());
         key.apply(program).unwrap();
         assert_eq!(key.value(), json);
@@ -226,9 +229,11 @@ fn every_command_accepts_any_number_of_arguments_and_reads_change_nothing() {
         assert_eq!(command.has_handler(), is_on_keys, "{}", command.name);
         for setup in ["DEL k", "SET k 1", "HSET k 1 1", "RPUSH k 1", "SADD k 1", "ZADD k 1 1"] {
             for count in 0..6 {
-                let (mut key, request) = (Key::new(), program(&format!("{}{}", command.name, " 1".repeat(count))));
+                let mut key = Key::new();
+                let request = program(&format!("{}{}", command.name, " 1".repeat(count)));
                 key.run(setup);
-                let (before, is_read_only) = (key.version, request.is_read_only());
+                let before = key.version;
+                let is_read_only = request.is_read_only();
                 key.apply(request).unwrap();
                 assert!(!is_read_only || key.version == before, "{}", command.name);
             }
@@ -391,8 +396,10 @@ mod scripts {
 
 #[test]
 fn programs_that_run_together_reply_as_if_alone() {
-    let (commands, pages) = (["RPUSH k a b", "HSET k a b", "LPOP k 2", "SADD k c", "SCARD k"], Pages::default());
-    let (programs, context) = (commands.map(program), Context::unlimited(NOW, &pages));
+    let commands = ["RPUSH k a b", "HSET k a b", "LPOP k 2", "SADD k c", "SCARD k"];
+    let pages = Pages::default();
+    let programs = commands.map(program);
+    let context = Context::unlimited(NOW, &pages);
     let (change, outputs) = Program::run_together(&Vec::from_iter(&programs), None, context).unwrap();
     let mut alone = Key::new();
     for (command, output) in commands.iter().zip(outputs) {
@@ -407,7 +414,8 @@ fn programs_that_run_together_reply_as_if_alone() {
 fn oversized_reply_is_refused_before_its_pages_are_read() {
     use crate::datatypes::btree::{PAGE_BYTES, TreeId, tests::Disk};
 
-    let (mut disk, mut entry) = (Disk::default(), None::<Entry>);
+    let mut disk = Disk::default();
+    let mut entry = None::<Entry>;
     let run = |disk: &Disk, entry: Option<&Entry>, command: &str| {
         disk.read(|pages| program(command).run(entry, Version::default(), Context::unlimited(NOW, pages)).unwrap())
     };
@@ -434,7 +442,8 @@ fn consumer_finds_its_pending_entries_without_reading_those_of_another() {
     let read = |consumer, count| format!("; XREADGROUP GROUP g {consumer} COUNT {count} STREAMS k >");
     let reads = [read("quiet", 1), read("busy", 4000), read("quiet", 2)].concat();
     key.run(&format!("XGROUP CREATE k g 0 MKSTREAM{}{reads}", "; XADD k * f v".repeat(4003)));
-    let (mut disk, mut entry) = (Disk::default(), key.entry.unwrap());
+    let mut disk = Disk::default();
+    let mut entry = key.entry.unwrap();
     while super::paged::backlog_of(&entry) > 0 {
         let flush = disk.next_flush(PAGE_BYTES / 8);
         let (flushed, _) = disk.read(|pages| super::paged::flush(&entry, pages, TreeId(1), flush).unwrap());

@@ -43,7 +43,8 @@ impl BoundProgram<'_> {
         Findings { backlogs, expiries, requests }: &mut Findings,
         mut on_read: impl FnMut(&View, &ObjectId),
     ) -> Result<Bytes, Rejection> {
-        let (now, pages) = (view.now(), &view.pages().clone());
+        let now = view.now();
+        let pages = &view.pages().clone();
         let id_of = |key: &Bytes| Key::new(key.clone()).map(|key| ObjectId::new(self.bucket.clone(), key));
         // A script that finds nothing often ends early, so it would reach its keys only over several runs.
         if self.program.has_script() && view.prefetch(self.program.keys().flat_map(id_of)) {
@@ -60,8 +61,7 @@ impl BoundProgram<'_> {
             Some(entry)
         };
         let context = Context { now, max_value: self.max_value, default_ttl: self.default_ttl, pages };
-        let (changes, output) =
-            self.program.run_across(&mut read, (self.listings, requests), context, self.tree_seed)?;
+        let (changes, output) = self.program.run_across(&mut read, self.listings, requests, context, self.tree_seed)?;
         backlogs.clear();
         for (key, change) in changes {
             match (id_of(&key), change) {

@@ -79,7 +79,8 @@ fn limits_are_checked_before_any_lock() {
 
 #[test]
 fn commit_record_keeps_its_encoding() {
-    let (bucket, receipt) = (id("k").bucket, ObjectId { bucket: id("k").bucket.hidden(), ..id("r") });
+    let receipt = ObjectId { bucket: id("k").bucket.hidden(), ..id("r") };
+    let bucket = id("k").bucket;
     let record = CommitRecord { attempt: Version(3), writes: [(id("k"), None), (receipt, entry(1))].into() };
     assert_eq!(record.encode(), &b"\x0a\x02\x10\x03\x12\x03\x0a\x01k\x12\x0a\x0a\x01r\x10\x01\x1a\x03\x0a\x01\x00"[..]);
     assert_eq!(CommitRecord::decode(&bucket, record.encode()), Some(record));

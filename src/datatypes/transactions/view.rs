@@ -91,7 +91,9 @@ pub(crate) struct View {
 impl View {
     pub(crate) fn new(now: Wall, isolation: Isolation) -> Self {
         let (known, locked, contended, used, writes) = Default::default();
-        let (lacks_version, needs_run, needs_validation) = (false, true, true);
+        let lacks_version = false;
+        let needs_run = true;
+        let needs_validation = true;
         Self {
             now,
             is_time_known: now != LONG_AGO,
@@ -253,7 +255,9 @@ impl View {
         self.pages.take_missing();
         self.discovery.begin_run(self.known.len());
         self.is_provisional = false;
-        (self.lacks_version, self.needs_run, self.needs_validation) = (false, false, true);
+        self.lacks_version = false;
+        self.needs_run = false;
+        self.needs_validation = true;
     }
 
     /// Returns the next step. The caller must report the state of every key in it before it asks again.

@@ -117,8 +117,10 @@ impl LayoutManager {
         let inner = &self.inner;
         let mut progress = inner.progress.lock().await;
         let Some(snapshot) = self.snapshot().filter(|snapshot| snapshot.is_member()) else { return Ok(None) };
-        let (newest, before) = (snapshot.newest().clone(), inner.voting_suspended.load(Ordering::Acquire));
-        let (decision, mute) = (successor_decision_id(&newest), self.needs_acceptor_recovery()?);
+        let newest = snapshot.newest().clone();
+        let before = inner.voting_suspended.load(Ordering::Acquire);
+        let decision = successor_decision_id(&newest);
+        let mute = self.needs_acceptor_recovery()?;
         inner.voting_suspended.store(mute, Ordering::Release);
         if !mute {
             return Ok(None);
@@ -179,7 +181,7 @@ impl LayoutManager {
             return (store, self.abort_proposals(decision).ok());
         }
         let body = RequestBody::Renounce(AbortProposalsRequest { decision: Bytes::copy_from_slice(&decision.0) });
-        let reply = match self.inner.peers.call(store, body, 0, RPC_TIMEOUT).await.map(|reply| reply.tell) {
+        let reply = match self.inner.peers.call(store, body, 0, RPC_TIMEOUT).await.map(|reply| reply.into_body()) {
             Ok(Some(ReplyBody::Decided(wire))) => wire.reply(decision).ok(),
             _ => None,
         };

@@ -291,7 +291,8 @@ impl AutoLayout {
         if !snapshot.newest().members().iter().any(has_moved) || !self.stagger_delay().is_zero() {
             return None;
         }
-        let (up, mut members) = (peers.up(), snapshot.newest().members().to_vec());
+        let up = peers.up();
+        let mut members = snapshot.newest().members().to_vec();
         for member in members.iter_mut().filter(|member| has_moved(member)) {
             let hello = up.get(member.store).filter(|peer| peer.up)?.hello.as_ref()?;
             if hello.peer_address != peers.address_of(member) {
@@ -386,7 +387,8 @@ impl AutoLayout {
     /// Returns whether the members missing from `next` can be removed without losing acknowledged writes. Promises not
     /// to advance this node's `sync_ack` in the existing layouts, so that the result stays valid.
     async fn can_remove_without_data_loss(&self, reason: &Reason, next: &Layout) -> bool {
-        let (recovering, none_skipped) = (self.members_needing_recovery(), BTreeSet::new());
+        let recovering = self.members_needing_recovery();
+        let none_skipped = BTreeSet::new();
         let snapshot = self.inner.manager.snapshot();
         let allowed = |pledge| {
             snapshot.as_ref().is_some_and(|snapshot| {
@@ -419,10 +421,14 @@ impl AutoLayout {
     /// Returns the members that report partitions needing recovery.
     fn members_needing_recovery(&self) -> BTreeSet<StoreId> {
         let Inner { manager, peers, replica, .. } = &*self.inner;
-        let (me, up) = (replica.identity().store(), peers.up());
-        let doubtful = |store: StoreId| match store == me {
-            true => !replica.health().unsynced().is_empty(),
-            false => up.get(store).is_some_and(|peer| peer.mood.in_doubt),
+        let me = replica.identity().store();
+        let up = peers.up();
+        let doubtful = |store: StoreId| {
+            if store == me {
+                !replica.health().unsynced().is_empty()
+            } else {
+                up.get(store).is_some_and(|peer| peer.flags().needs_recovery())
+            }
         };
         let newest = manager.newest();
         let members = newest.iter().flat_map(|layout| layout.members()).map(|member| member.store);

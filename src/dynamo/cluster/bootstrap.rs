@@ -251,7 +251,8 @@ impl ClusterService {
     /// Starts a task that stops serving if this node bootstrapped alone while another cluster lists its address as a
     /// member.
     fn watch_for_accidental_bootstrap(&self, founded: Layout) {
-        let (this, mut foreign_nodes) = (self.clone(), self.inner.peers.watch_foreign_callers());
+        let this = self.clone();
+        let mut foreign_nodes = self.inner.peers.watch_foreign_callers();
         self.inner.env.tasks.spawn(async move {
             let address = &this.inner.options.me.peer_address;
             loop {
@@ -347,7 +348,7 @@ impl ClusterService {
             Err(_) => {}
         }
         let result = match result {
-            Ok(answer) => match answer.reply.tell {
+            Ok(answer) => match answer.reply.into_body() {
                 Some(ReplyBody::Probed(probed)) => {
                     let result = self.interpret_probe_reply(&answer.from, probed);
                     if let (Some(discovery), ProbeResult::Ring(chain)) = (discovery, &result) {
@@ -426,7 +427,8 @@ impl ClusterService {
         if layout.member_by_store(from.store).is_some() {
             self.inner.joiners.forget(from.store);
         } else if is_empty && self.inner.joiners.record_probe(from, probe) {
-            let (inner, joiner) = (Arc::clone(&self.inner), from.clone());
+            let inner = Arc::clone(&self.inner);
+            let joiner = from.clone();
             let weight = probe.weight;
             self.inner.env.tasks.spawn(async move {
                 let replica = &inner.manager.inner.replica;

@@ -166,7 +166,8 @@ impl BucketSettingsManager {
             }
         }
         let current = ArcSwap::from_pointee(HashedTable { hash: table.hash(), table, changed_at: env.clock.now() });
-        let (flushing, changes) = (tokio::sync::Mutex::default(), watch::channel(0).0);
+        let flushing = tokio::sync::Mutex::default();
+        let changes = watch::channel(0).0;
         let inner = Inner { env: env.clone(), replica, peers, manager, current, flushing, changes };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -273,13 +274,14 @@ impl BucketSettingsManager {
         let hash = self.inner.current.load().hash;
         let request = encode_table(hash, entries.iter().map(|(bucket, settings)| (bucket, settings)));
         let reply = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT).await?;
-        let message = match reply.tell {
+        let newest_layout = reply.head;
+        let message = match reply.into_body() {
             Some(ReplyBody::Buckets(message)) => message,
             Some(ReplyBody::Refused(refused)) => return Err(ExchangeError::Refused(refused.detail)),
             _ => return Err(ExchangeError::UnexpectedReply),
         };
         self.merge_entries(decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?).await?;
-        Ok(reply.head)
+        Ok(newest_layout)
     }
 
     /// Fetches a member's settings and layouts, and returns whether that succeeded.
@@ -447,7 +449,8 @@ impl BucketSettingsManager {
     ) {
         let this = self.clone();
         self.inner.env.tasks.spawn(async move {
-            let (mut layouts, mut own) = (this.inner.manager.changes(), this.inner.changes.subscribe());
+            let mut layouts = this.inner.manager.changes();
+            let mut own = this.inner.changes.subscribe();
             // The peer's and the local hash after the last fetch. Refetching is useless until one changes.
             let mut settled: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
             loop {
@@ -545,7 +548,8 @@ mod tests {
         let mut table = SettingsTable::default();
         let values = BucketValues { max_siblings: Some(2), ..BucketValues::default() };
         let settings = |stamp| GossipedSettings::new(3, Stamp(stamp), NodeId::from_bits(1), &values);
-        let (a, b) = (Bucket::new("a").unwrap(), Bucket::new("b").unwrap());
+        let a = Bucket::new("a").unwrap();
+        let b = Bucket::new("b").unwrap();
         assert!(table.merge(&a, &settings(1)) && table.merge(&b, &settings(2)));
         let hash = table.hash();
         assert_eq!(table_reply(&table, hash, &Bytes::copy_from_slice(&hash)).entries, []);

@@ -279,7 +279,7 @@ impl LayoutManager {
                 return (store, this.vote(&request).await.ok());
             }
             let call = this.inner.peers.call(store, RequestBody::Decide(WirePaxosRequest::from(&request)), 0, timeout);
-            let reply = match call.await.map(|reply| reply.tell) {
+            let reply = match call.await.map(|reply| reply.into_body()) {
                 Ok(Some(ReplyBody::Decided(wire))) => wire.reply(request.decision()).ok(),
                 _ => None,
             };

@@ -284,9 +284,12 @@ impl Fleet {
         let node = &self.inner.node;
         let reports = self.inner.survey.lock().reports_for_removal()?;
         let up = node.peers.up();
-        let is_unsynced = |store: &StoreId| match *store == snapshot.me {
-            true => !node.replica.health().unsynced().is_empty(),
-            false => up.get(*store).is_some_and(|peer| peer.mood.in_doubt),
+        let is_unsynced = |store: &StoreId| {
+            if *store == snapshot.me {
+                !node.replica.health().unsynced().is_empty()
+            } else {
+                up.get(*store).is_some_and(|peer| peer.flags().needs_recovery())
+            }
         };
         let members = snapshot.newest().members().iter().map(|member| member.store);
         let unsynced: BTreeSet<StoreId> = members.filter(is_unsynced).collect();

@@ -82,7 +82,8 @@ impl GossipSnapshot {
     /// Builds a snapshot of `view`, sharing unchanged entries with `before`.
     fn from_view(before: &Self, view: &GossipView) -> Self {
         let describe = |(node, state): (NodeId, &crate::protocol::membership::GossipState)| {
-            let (life, version) = (state.process_run(), state.version());
+            let life = state.process_run();
+            let version = state.version();
             let known =
                 before.nodes.get(&node).filter(|candidate| (candidate.life, candidate.version) == (life, version));
             let entry = known.map_or_else(
@@ -168,8 +169,12 @@ impl Gossiper {
         metrics: Arc<Metrics>,
         seeds: Vec<String>,
     ) -> Self {
-        let (view, heard, changes) = (Mutex::default(), ArcSwap::default(), watch::channel(0).0);
-        let (env, started_at, raising) = (env.clone(), env.clock.wall(), AtomicBool::new(false));
+        let view = Mutex::default();
+        let heard = ArcSwap::default();
+        let changes = watch::channel(0).0;
+        let started_at = env.clock.wall();
+        let env = env.clone();
+        let raising = AtomicBool::new(false);
         Self {
             inner: Arc::new(Inner {
                 env,
@@ -191,7 +196,8 @@ impl Gossiper {
 
     /// Starts gossip. Call once this node is a member and has passed the startup identity check.
     pub fn begin(&self) {
-        let (this, identity) = (self.clone(), self.inner.replica.identity());
+        let this = self.clone();
+        let identity = self.inner.replica.identity();
         let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
         let mut view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
         if self.inner.manager.newest().is_some_and(|layout| layout.fleet().is_some()) {
@@ -307,7 +313,9 @@ impl Gossiper {
 
     fn local_metadata(&self) -> NodeMetadata {
         let Inner { replica, peers, manager, started_at, .. } = &*self.inner;
-        let (hello, health, snapshot) = (peers.hello(), replica.health(), manager.snapshot());
+        let hello = peers.hello();
+        let health = replica.health();
+        let snapshot = manager.snapshot();
         let disk = match () {
             () if health.is_read_only() => DiskState::ReadOnly,
             () if health.disk_space().is_below_reserve() => DiskState::DeletesOnly,
@@ -354,7 +362,8 @@ impl Gossiper {
                 |member: &Member| Some((member.store, self.attribute(member.node, COPIED_PAGES)?.parse().ok()?));
             manager.transfer_activity().set_reported(snapshot.newest().members().iter().filter_map(pages).collect());
         }
-        let (me, up) = (peers.hello(), peers.up());
+        let me = peers.hello();
+        let up = peers.up();
         let others = layouts.iter().flat_map(Layout::members);
         let others = others.filter(|member| member.store != me.store && !ended.contains(&member.store));
         let stores: BTreeMap<String, StoreId> =
@@ -395,7 +404,8 @@ impl Gossiper {
             GossipReplyBody::Digest(digest) => Digest::try_from(&digest)?,
             GossipReplyBody::Delta(_) => return Err(BadGossip::Nothing.into()),
         };
-        let (random, now) = (env.entropy.u64(), env.clock.now());
+        let random = env.entropy.u64();
+        let now = env.clock.now();
         let Some((push, events)) = self.with_view(|view| view.answer_digest(&digest, random, now)) else {
             return Ok(());
         };
@@ -421,7 +431,7 @@ impl Gossiper {
             return Err(ExchangeError::ForeignCluster);
         }
         peers.record_peer_layout_version(&answer.from, answer.reply.head);
-        match answer.reply.tell {
+        match answer.reply.into_body() {
             Some(ReplyBody::Gossiped(gossiped)) => {
                 metrics.gossip.bytes_received.inc_by(gossiped.encoded_len() as u64);
                 gossiped.tell.ok_or(ExchangeError::Bad(BadGossip::Nothing))
@@ -434,7 +444,8 @@ impl Gossiper {
     /// Handles one gossip message. Returns `None` before gossip starts.
     fn handle_message(&self, gossip: &Gossip) -> Result<Option<GossipReply>, BadGossip> {
         let Inner { env, .. } = &*self.inner;
-        let (random, now) = (env.entropy.u64(), env.clock.now());
+        let random = env.entropy.u64();
+        let now = env.clock.now();
         match &gossip.ask {
             Some(GossipRequestBody::Hash(bytes)) => {
                 let hash = hash(bytes)?;

@@ -185,7 +185,8 @@ mod tests {
     fn oldest_layout_is_reported_until_its_writes_finish() {
         let in_flight = InFlightOps::default();
         in_flight.on_layout_published(1);
-        let (one, two) = (in_flight.take(), in_flight.take());
+        let one = in_flight.take();
+        let two = in_flight.take();
         in_flight.on_layout_published(3);
         in_flight.on_layout_published(2);
         let three = in_flight.take();
@@ -202,7 +203,8 @@ mod tests {
     async fn wait_covers_open_quorums_but_not_later_ones() {
         let in_flight = InFlightOps::default();
         in_flight.wait_for_quorums(PartitionId(1), in_flight.latest_sequence(PartitionId(1))).await;
-        let (first, second) = (in_flight.begin_quorum(PartitionId(1)), in_flight.begin_quorum(PartitionId(1)));
+        let first = in_flight.begin_quorum(PartitionId(1));
+        let second = in_flight.begin_quorum(PartitionId(1));
         let _elsewhere = in_flight.begin_quorum(PartitionId(2));
         let mut counted = waiting(in_flight.clone());
         assert!(counted.is_waiting().await);

@@ -71,7 +71,8 @@ impl Joiners {
     /// reachability and call [`Self::record_check`].
     pub(super) fn record_probe(&self, from: &Hello, probe: &Probe) -> bool {
         let Probe { weight, by_plan } = *probe;
-        let (now, mut applicants) = (self.clock.now(), self.entries.lock());
+        let now = self.clock.now();
+        let mut applicants = self.entries.lock();
         applicants.retain(|_, joiner| now.since(joiner.last_probe) < FORGET_AFTER);
         if weight == 0 || applicants.len() >= MAX_JOINERS && !applicants.contains_key(&from.store) {
             return false;

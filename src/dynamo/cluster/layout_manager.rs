@@ -361,7 +361,8 @@ impl LayoutManager {
         }
         progress.own.flushed();
         info!(ack = raised.ack, synced = ?raised.synced, sync_ack = raised.sync_ack, "layout progress advanced");
-        let (me, advertised) = (self.inner.me, progress.own.durable().clone());
+        let me = self.inner.me;
+        let advertised = progress.own.durable().clone();
         self.update_snapshot(|snapshot| {
             let mut trackers = (*snapshot.trackers).clone();
             trackers.set_own(me, &advertised);
@@ -372,7 +373,8 @@ impl LayoutManager {
 
     /// Starts the tasks that advance layout changes, fetch newer layouts and recover the Paxos acceptor.
     pub fn drive(&self) {
-        let (this, manager) = (self.clone(), self.clone());
+        let this = self.clone();
+        let manager = self.clone();
         self.inner.env.tasks.spawn(self.clone().run_acceptor_recovery());
         let mut ahead = self.inner.peers.ahead();
         self.inner.env.tasks.spawn(async move {
@@ -513,12 +515,14 @@ impl LayoutManager {
         }
         // This also flushes the changes to all those partitions.
         inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode())]).await?;
-        let (version, hash) = (chain.newest().version(), chain.newest().hash());
+        let version = chain.newest().version();
+        let hash = chain.newest().hash();
         if version > before {
             info!(version, members = chain.newest().members().len(), %hash, "adopted a newer layout");
         }
         self.update_snapshot(|snapshot| {
-            let (mut trackers, mut merged) = ((*snapshot.trackers).clone(), (*snapshot.merged).clone());
+            let mut trackers = (*snapshot.trackers).clone();
+            let mut merged = (*snapshot.merged).clone();
             trackers.prune(&chain);
             merged.prune(&chain, &fresh);
             (Some(chain), Some(trackers), Some(merged))
@@ -731,7 +735,7 @@ impl LayoutManager {
             Some(address) => peers.call_store_at(&address, Some(from), request, FETCH_TIMEOUT).await.map(|it| it.reply),
             None => peers.call(from, request, 0, FETCH_TIMEOUT).await,
         };
-        match reply.map(|reply| reply.tell) {
+        match reply.map(|reply| reply.into_body()) {
             Ok(Some(ReplyBody::Layouts(reply))) => self.apply_layouts_reply(&reply).await,
             Ok(Some(ReplyBody::Refused(refused))) => Err(AdoptChainError::Unheard(refused.detail)),
             Ok(_) => Err(AdoptChainError::Unheard("the peer sent an unexpected reply type".into())),

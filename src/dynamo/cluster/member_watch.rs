@@ -86,13 +86,16 @@ impl MemberWatch {
         let needs_space = snapshot.newest().fleet().is_none();
         let is_full = needs_space && health.disk_space().is_below_reserve();
         let own = MemberStatus { is_writable: !health.is_read_only() && !is_full, has_slow_disk: false, pages: None };
-        let status_of = |store| match store == snapshot.me {
-            true => own,
-            false => MemberStatus {
-                is_writable: up.accepts_writes(store, needs_space) && !up.lacks_layout(store),
-                has_slow_disk: !up.has_working_disk(store),
-                pages: self.manager.transfer_activity().of(store),
-            },
+        let status_of = |store| {
+            if store == snapshot.me {
+                own
+            } else {
+                MemberStatus {
+                    is_writable: up.accepts_writes(store, needs_space) && !up.lacks_layout(store),
+                    has_slow_disk: !up.has_working_disk(store),
+                    pages: self.manager.transfer_activity().of(store),
+                }
+            }
         };
         let mut state = self.state.lock();
         let observations = state.observe(snapshot, node.env.clock.now(), status_of);
@@ -160,12 +163,10 @@ impl State {
             if !is_available || is_stalled || has_new_owners && self.is_undoing && !is_owner {
                 record.last_trouble = Some(now);
             }
-            let is_unsteady = match is_owner {
-                true => {
-                    now.since(record.last_trouble.unwrap_or(record.first_seen))
-                        < REBALANCE_AFTER + backoff - FIRST_BACKOFF
-                }
-                false => record.last_trouble.is_some_and(|at| now.since(at) < backoff),
+            let is_unsteady = if is_owner {
+                now.since(record.last_trouble.unwrap_or(record.first_seen)) < REBALANCE_AFTER + backoff - FIRST_BACKOFF
+            } else {
+                record.last_trouble.is_some_and(|at| now.since(at) < backoff)
             };
             seen.down.extend(record.unavailable_since.map(|since| (store, now.since(since))));
             seen.stalled.extend(is_stalled.then_some(store));

@@ -182,7 +182,9 @@ fn tracker_text(tracker: &Tracker) -> String {
 
 fn read_tracker(text: &str) -> Option<Tracker> {
     let mut words = text.split(' ');
-    let (ack, sync_ack, synced) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?);
+    let ack = words.next()?.parse().ok()?;
+    let sync_ack = words.next()?.parse().ok()?;
+    let synced = words.next()?;
     let versions = synced.split(',').filter(|version| !version.is_empty());
     let synced = versions.map(|version| version.parse().ok()).collect::<Option<_>>()?;
     words.next().is_none().then_some(Tracker { ack, synced, sync_ack })

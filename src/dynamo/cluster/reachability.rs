@@ -55,7 +55,8 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Res
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };
-    let (me, up) = (peers.hello().store, peers.up());
+    let me = peers.hello().store;
+    let up = peers.up();
     let others = layout.members().iter().filter(|member| member.store != me && up.is_up(member.store));
     let calls: Vec<_> = others.map(|member| peers.send(member.store, &request, CHECK_TIMEOUT)).collect();
     join_all(calls).await.into_iter().flatten().find_map(|result| result.problem).map_or(Ok(release), Err)

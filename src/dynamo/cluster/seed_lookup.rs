@@ -42,7 +42,8 @@ impl SeedLookup {
     }
 
     async fn look_up(self, manager: LayoutManager, name: String) {
-        let (env, peers) = (&manager.inner.env, &manager.inner.peers);
+        let env = &manager.inner.env;
+        let peers = &manager.inner.peers;
         while manager.newest().is_none_or(|layout| layout.fleet().is_some()) {
             let Some(lookup) = peers.resolve(&name) else { return };
             match env.timeout(LOOKUP_TIMEOUT, lookup).await {

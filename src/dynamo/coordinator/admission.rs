@@ -239,11 +239,14 @@ impl LoadMonitor {
     /// Adjusts the concurrency limit until the load subsides.
     async fn run(self, env: Env) {
         let admission = &self.0;
-        let (mut limit, mut before, mut warned) = (ConcurrencyLimit::default(), env.clock.now(), false);
+        let mut limit = ConcurrencyLimit::default();
+        let mut before = env.clock.now();
+        let mut warned = false;
         admission.take_sample();
         loop {
             env.clock.sleep(SAMPLE_INTERVAL).await;
-            let (now, seen) = (env.clock.now(), admission.take_sample());
+            let now = env.clock.now();
+            let seen = admission.take_sample();
             limit.on_sample(&seen, now.since(std::mem::replace(&mut before, now)));
             admission.set_limit(limit.limit());
             let capacity = limit.queue_capacity().map_or(usize::MAX, |capacity| limit.limit() + capacity);
@@ -340,9 +343,11 @@ mod tests {
 
         /// Like `serve`, with the clients' start times spread over `spread`.
         async fn serve_staggered(self: &Arc<Self>, clients: u32, every: Duration, spread: Duration) -> LoadResults {
-            let (seen, began) = (Arc::new(LoadResults::default()), Instant::now());
+            let seen = Arc::new(LoadResults::default());
+            let began = Instant::now();
             let clients = (0..clients).map(|client| {
-                let (this, seen) = (Arc::clone(self), Arc::clone(&seen));
+                let this = Arc::clone(self);
+                let seen = Arc::clone(&seen);
                 tokio::spawn(async move {
                     let mut due = began + spread * client / clients;
                     while began.elapsed() < Duration::from_secs(10) {
@@ -379,8 +384,8 @@ mod tests {
                 sleep(100 * MS).await;
             }
             let admission = &self.admission;
-            let (free, owed) =
-                (admission.permits.available_permits(), admission.excess_permits.load(Ordering::Relaxed));
+            let free = admission.permits.available_permits();
+            let owed = admission.excess_permits.load(Ordering::Relaxed);
             assert_eq!((free, owed), (ConcurrencyLimit::FIRST, 0), "{admission:?}");
             assert!(!admission.monitored.load(Ordering::Relaxed));
         }

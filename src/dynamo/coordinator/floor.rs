@@ -100,7 +100,8 @@ impl Coordinator {
                 .read_from_owners(located, requirements, HintReplies::default(), options, began, deadline)
                 .await;
         };
-        let (id, generation) = (located.id.clone(), located.generation);
+        let id = located.id.clone();
+        let generation = located.generation;
         let found =
             self.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await?;
         if covers_versions(&found, &floor.seen) || self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
@@ -161,8 +162,10 @@ impl Coordinator {
             silent.join(", ")
         );
         let mut error = Error::new(ErrorCode::SessionUnmet, Outcome::Unknown, detail);
-        (error.required, error.answered) = (Some(found.counted.needed), Some(found.counted.answered));
-        (error.n, error.layout) = (Some(found.counted.n), Some(found.counted.layout));
+        error.required = Some(found.counted.needed);
+        error.answered = Some(found.counted.answered);
+        error.n = Some(found.counted.n);
+        error.layout = Some(found.counted.layout);
         self.inner.metrics.sessions.unmet.inc();
         Err(error)
     }
@@ -192,7 +195,8 @@ impl Coordinator {
             return Ok(());
         };
         self.check_generation_known(located, "floor", Some(floor.generation))?;
-        let (replica, place) = (&self.inner.replica, located.place.clone());
+        let replica = &self.inner.replica;
+        let place = located.place.clone();
         let stored = match fallback_for {
             None => replica.read(place).await,
             Some(owner) => self.read_hints_for_floor(located, owner).await,
@@ -208,17 +212,17 @@ impl Coordinator {
         }
         let now = self.inner.env.clock.now();
         let timeout = time_left(deadline, now) / 2;
-        let (r, repair) = (Level::One, Some(RepairMode::Off));
+        let r = Level::One;
+        let repair = Some(RepairMode::Off);
         let sloppy = plan.sloppy || fallback_for.is_some();
         let options =
             ReadOptions { r, timeout, repair, sloppy, trace: plan.trace.map(Trace::from), ..ReadOptions::default() };
         let again = self.locate(&located.id)?.with_trace(plan.trace);
-        let read = match sloppy {
-            false => self.coordinate_read(again, &options, Some(floor), now, now + timeout).await,
-            true => {
-                let requirements = self.plan_read(&again, &options, Some(floor))?;
-                self.read_sloppy(again, requirements, &options, now, now + timeout).await
-            }
+        let read = if sloppy {
+            let requirements = self.plan_read(&again, &options, Some(floor))?;
+            self.read_sloppy(again, requirements, &options, now, now + timeout).await
+        } else {
+            self.coordinate_read(again, &options, Some(floor), now, now + timeout).await
         };
         // No version has been assigned, so every failure here is `NotApplied`.
         let found = read.map_err(|error| {

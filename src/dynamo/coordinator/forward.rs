@@ -141,7 +141,7 @@ impl Coordinator {
         };
         let body = RequestBody::HandedRead(forwarded);
         match self.inner.peers.traced(located.trace).call(host, body, located.version(), budget).await {
-            Ok(reply) => match reply.tell {
+            Ok(reply) => match reply.into_body() {
                 Some(ReplyBody::ReadDone(done)) => decode_read_result(done, located.generation),
                 Some(ReplyBody::Failed(failed)) => Err(error_of(&failed.error)),
                 Some(ReplyBody::Refused(refused)) => Err(self.handle_forward_refusal(located, host, &refused).await),
@@ -183,7 +183,7 @@ impl Coordinator {
             }
             self.inner.metrics.quorum.handovers.inc();
             match self.send_write(host, located, write).await {
-                Ok(reply) => match reply.tell {
+                Ok(reply) => match reply.into_body() {
                     Some(ReplyBody::WriteDone(done)) => {
                         return decode_write_result(&done, located.generation, write.return_body);
                     }
@@ -224,7 +224,8 @@ impl Coordinator {
 
     async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
         let mut budget = time_left(write.deadline, self.inner.env.clock.now());
-        let (peers, message) = (self.inner.peers.traced(located.trace), forwarded_write_message(located, write));
+        let peers = self.inner.peers.traced(located.trace);
+        let message = forwarded_write_message(located, write);
         if let Some(FirstAttempt(Wall(first_attempt_ms))) = write.first_attempt {
             let expires_at_ms = write.payload.expires_at.map(|at| at.0);
             let retried = RetriedWrite { write: message.clone(), expires_at_ms, first_attempt_ms };
@@ -343,7 +344,8 @@ fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<Coord
         Some(Err(_)) => return Err(malformed_reply_error(Outcome::Unknown)),
     };
     // The reply carries no GC epoch. That is safe because the result only goes to the client and is never stored.
-    let (epoch, counted) = (Epoch::FIRST, counts_from_wire(&done.counted));
+    let epoch = Epoch::FIRST;
+    let counted = counts_from_wire(&done.counted);
     Ok(CoordinatedRead { object, digest, epoch, generation, counted, explain: explain_of(&done.explain) })
 }
 

@@ -103,7 +103,8 @@ impl Coordinator {
             "off" => Some(RepairMode::Off),
             _ => None,
         };
-        let (hedge, explain) = (read.hedge, read.explain);
+        let hedge = read.hedge;
+        let explain = read.explain;
         let options = ReadOptions {
             r,
             timeout: budget,
@@ -222,12 +223,13 @@ impl Coordinator {
         if let Err(error) = self.check_write(&located, &plan) {
             return client_error_reply(&error);
         }
-        let fallback_for = match owns {
-            true => None,
-            false => match self.choose_hint_target(&located, &plan, None) {
+        let fallback_for = if owns {
+            None
+        } else {
+            match self.choose_hint_target(&located, &plan, None) {
                 Ok(owner) => Some(owner),
                 Err(error) => return client_error_reply(&error),
-            },
+            }
         };
         if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
             return replica_error_reply(&ReplicaError::Barred(block_reason));

@@ -111,7 +111,8 @@ impl Coordinator {
         deadline: Mono,
     ) -> Result<CoordinatedRead, Error> {
         loop {
-            let (snapshot, id) = (Arc::clone(&located.snapshot), located.id.clone());
+            let snapshot = Arc::clone(&located.snapshot);
+            let id = located.id.clone();
             let requirements = self.plan_read(&located, options, floor)?;
             let found = match self.check_read_available(&located, &requirements) {
                 Ok(()) => Box::pin(self.read_with_floor(located, requirements, options, began, deadline)).await,
@@ -153,7 +154,8 @@ impl Coordinator {
             requested => requested.unwrap_or_else(|| default_repair(&votes)),
         };
         // Read repair is a write, so it counts in every live layout.
-        let (hold, floor) = (self.write_requirement(located, options.r)?, self.read_floor(located, floor)?);
+        let hold = self.write_requirement(located, options.r)?;
+        let floor = self.read_floor(located, floor)?;
         Ok(ReadRequirements { votes, hold, repair, floor })
     }
 
@@ -222,7 +224,9 @@ impl Coordinator {
         let ReadContext { options, deadline, .. } = read;
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
-        let (mut requirements, mut kept, mut pause) = (requirements, hints, GC_RETRY_DELAY);
+        let mut requirements = requirements;
+        let mut kept = hints;
+        let mut pause = GC_RETRY_DELAY;
         loop {
             let sealed = match ReadAttempt::run(read, first_round, &located, requirements, kept).await? {
                 Ok(found) => return Ok(found),
@@ -258,7 +262,8 @@ impl Coordinator {
 
     /// Sends a sealed GC epoch to the other owners, so that an owner that has lost its mark detects the rollback.
     fn announce_sealed_epoch(&self, located: &Arc<ObjectRoute>, sealed: Epoch) {
-        let (this, located) = (self.clone(), Arc::clone(located));
+        let this = self.clone();
+        let located = Arc::clone(located);
         self.inner.env.tasks.spawn(async move {
             let body = RequestBody::Collect(GcRequest::status_query(located.place.partition.0, sealed));
             let version = located.snapshot.newest().version();

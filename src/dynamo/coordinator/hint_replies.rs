@@ -32,7 +32,8 @@ impl HintReplies {
     pub(super) fn discard_before(&mut self, sealed: Epoch, rules: &MergeRules) {
         self.each.retain(|(.., read)| *read >= sealed);
         let left = std::mem::take(&mut self.each);
-        (self.answered, self.object) = (left.iter().map(|(store, ..)| *store).collect(), None);
+        self.answered = left.iter().map(|(store, ..)| *store).collect();
+        self.object = None;
         self.epoch = left.iter().map(|(.., read)| *read).min().unwrap_or(Epoch(u64::MAX));
         for (_, reply, _) in &left {
             if let ReplicaReply::Object(object) | ReplicaReply::Record(object, _) = reply {
@@ -72,7 +73,8 @@ mod tests {
         let rules = MergeRules::default();
         let mut hints = HintReplies::default();
         for (number, read) in [(1, 4), (2, 6)] {
-            let (store, object) = (StoreId::from_bits(number), object(number as u64));
+            let store = StoreId::from_bits(number);
+            let object = object(number as u64);
             hints.add(&object, &rules);
             hints.answered.push(store);
             hints.each.push((store, ReplicaReply::Object(object), Epoch(read)));

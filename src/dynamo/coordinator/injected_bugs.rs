@@ -12,7 +12,8 @@ use crate::protocol::types::StoreId;
 /// Returns the wrong replica sets to count a write in, if such a bug is enabled.
 pub(super) fn wrong_replica_sets(buggify: &Buggify, located: &ObjectRoute) -> Option<Vec<OwnersIn>> {
     let live = &located.route.live;
-    let (newest, oldest) = (live.first()?, live.last()?);
+    let newest = live.first()?;
+    let oldest = live.last()?;
     match () {
         () if buggify.breaks(bugs::WRITE_IGNORES_NEWEST_LAYOUT) => Some(vec![oldest.clone()]),
         () if buggify.breaks(bugs::WRITE_IGNORES_OLDER_LAYOUTS) => Some(vec![newest.clone()]),
@@ -49,7 +50,8 @@ pub(super) fn wrongly_credited_owner(
     let owners = |owners: &OwnersIn| -> Vec<StoreId> {
         owners.regions.iter().flat_map(|region| region.owners.iter().take(region.n).copied()).collect()
     };
-    let (before, after) = (owners(oldest), owners(newest));
+    let before = owners(oldest);
+    let after = owners(newest);
     let gone: Vec<StoreId> = before.iter().filter(|owner| !after.contains(owner)).copied().collect();
     let mut added = after.iter().filter(|owner| !before.contains(owner));
     let index = gone.iter().position(|owner| *owner == from)?;

@@ -34,7 +34,8 @@ impl Coordinator {
             // The request was forwarded to an owner that learned of the change first.
             return true;
         }
-        let (up, now) = (self.inner.peers.up(), self.inner.env.clock.now());
+        let up = self.inner.peers.up();
+        let now = self.inner.env.clock.now();
         let oldest = &snapshot.chain.layouts()[0];
         let joiners =
             snapshot.newest().members().iter().filter(|member| oldest.member_by_store(member.store).is_none());

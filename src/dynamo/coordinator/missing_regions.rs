@@ -15,7 +15,8 @@ pub(super) fn describe(regions: &[RegionOwners], home: &str, failed: impl Fn(Sto
         return text;
     }
     for region in regions().filter(|region| failures(region) > 0) {
-        let (name, n) = (&region.region, region.owners.len());
+        let name = &region.region;
+        let n = region.owners.len();
         text += &format!("; region {name} is missing {} of {n} replicas", failures(region));
     }
     if !text.is_empty() && regions().any(|region| is_home(region) && has_quorum(region)) {
@@ -35,7 +36,8 @@ mod tests {
             n: 3,
             owners: (first..first + 3).map(StoreId::from_bits).collect(),
         };
-        let (regions, failed) = ([region("eu", 1), region("us", 4)], |store: StoreId| store.bits() > 4);
+        let regions = [region("eu", 1), region("us", 4)];
+        let failed = |store: StoreId| store.bits() > 4;
         let missing = "; region us is missing 2 of 3 replicas";
         assert_eq!(describe(&regions, "eu", failed), format!("{missing}; use local_quorum to rely on region eu alone"));
         assert_eq!(describe(&regions, "us", failed), missing);

@@ -51,7 +51,8 @@ pub(super) struct Ranking {
 impl Ranking {
     /// Ranks the replicas for a read whose result `hold` must store.
     pub(super) fn new(coordinator: &Coordinator, located: &ObjectRoute, hold: &Requirement) -> Self {
-        let (me, peers) = (coordinator.inner.me, &coordinator.inner.peers);
+        let me = coordinator.inner.me;
+        let peers = &coordinator.inner.peers;
         let up = peers.up();
         let distances = peers.distances();
         let candidate = |store| Candidate::new(me, store, located.place.partition, up.rank(store), distances.of(store));
@@ -92,9 +93,10 @@ impl Ranking {
         });
         // A distant owner that the read does not need must not delay its hedge.
         let nearest_other = others.clone().map(|(_, tier)| tier).min().unwrap_or(0);
-        let farthest = match others.clone().all(|(_, tier)| tier == nearest_other) {
-            true => nearest_other,
-            false => self.tier_of_nearest_quorum(quorum).max(nearest_other),
+        let farthest = if others.clone().all(|(_, tier)| tier == nearest_other) {
+            nearest_other
+        } else {
+            self.tier_of_nearest_quorum(quorum).max(nearest_other)
         };
         let near = others.filter(|(_, tier)| *tier <= farthest).map(|(store, _)| store);
         peers.highest_p95(near).unwrap_or(timeout / 2).max(MIN_HEDGE_DELAY)

@@ -81,8 +81,10 @@ impl Coordinator {
             fetch_timeout_us: u64::try_from(step.fetch_timeout.as_micros()).unwrap_or(u64::MAX),
             role: Some(step.role.clone()),
         };
-        let (peers, metrics) = (self.inner.peers.traced(located.trace), self.inner.metrics.clone());
-        let (owner, skips_fallback) = (step.owner, self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK));
+        let peers = self.inner.peers.traced(located.trace);
+        let metrics = self.inner.metrics.clone();
+        let owner = step.owner;
+        let skips_fallback = self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK);
         Box::pin(async move {
             match peers.send(owner, &message, budget).await {
                 Ok(RelayedWriteReply { reply: Some(reply) }) => {

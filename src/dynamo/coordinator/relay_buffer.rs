@@ -101,7 +101,9 @@ mod tests {
 
     #[test]
     fn record_reaches_early_and_late_fetches_and_is_then_freed() {
-        let (mut buffer, now, digest) = (RelayBuffer::default(), Mono(0), Digest([1; 16]));
+        let mut buffer = RelayBuffer::default();
+        let now = Mono(0);
+        let digest = Digest([1; 16]);
         let mut early = buffer.fetch(now, digest);
         assert!(early.try_recv().is_err());
         buffer.share(now, digest, b"record", 2);
@@ -112,7 +114,8 @@ mod tests {
 
     #[test]
     fn unfetched_records_are_bounded_and_expire() {
-        let (mut buffer, record) = (RelayBuffer::default(), vec![0; 1 << 20]);
+        let mut buffer = RelayBuffer::default();
+        let record = vec![0; 1 << 20];
         (0..100).for_each(|number| buffer.share(Mono(0), Digest([number; 16]), &record, 2));
         assert_eq!(buffer.bytes, MAX_BYTES);
         buffer.share(Mono(0) + MAX_FETCH_WAIT, Digest([100; 16]), &record, 2);

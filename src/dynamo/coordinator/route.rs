@@ -146,8 +146,8 @@ pub(super) struct Routes {
 impl Routes {
     /// Creates an empty cache.
     pub(super) fn new(known: Arc<LayoutSnapshot>) -> Self {
-        let (mut classes, mut of_bucket): (Vec<ReplicationClass>, BTreeMap<Bucket, usize>) =
-            (Vec::new(), BTreeMap::new());
+        let mut classes: Vec<ReplicationClass> = Vec::new();
+        let mut of_bucket: BTreeMap<Bucket, usize> = BTreeMap::new();
         let live = known.chain.live();
         let mut class_of = |settings: Vec<&BucketSettings>| {
             classes.iter().position(|class| class.matches(&settings)).unwrap_or_else(|| {
@@ -178,7 +178,8 @@ impl Routes {
         let class =
             &self.classes[if self.of_bucket.is_empty() { 0 } else { self.of_bucket.get(bucket).copied().unwrap_or(0) }];
         let make = || {
-            let (live, read) = (self.snapshot.chain.live(), self.snapshot.read_version());
+            let live = self.snapshot.chain.live();
+            let read = self.snapshot.read_version();
             class.intern(Route::new(live, read, self.snapshot.region(), partition, &class.settings))
         };
         class.partitions[partition.0 as usize].get_or_init(make).clone()

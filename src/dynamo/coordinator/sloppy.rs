@@ -25,7 +25,7 @@ use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, re
 use super::state::{Coordinator, time_left};
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
-use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody};
+use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody};
 use crate::protocol::causality::encode_object;
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{Fallbacks, NoVote, ReplicaReply, Requirement};
@@ -215,15 +215,9 @@ impl Coordinator {
             let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
             return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record)), None), epoch);
         }
-        let read = Read { target: located.target(), have: None, to_mend: false };
-        match self
-            .inner
-            .peers
-            .traced(located.trace)
-            .call(store, RequestBody::ReadKept(read), located.version(), timeout)
-            .await
-        {
-            Ok(reply) => match reply.tell {
+        let read = Read::new(located.target(), None);
+        match self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout).await {
+            Ok(reply) => match reply.into_body() {
                 Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
                     (ReplicaReply::NoVote(NoVote::Failed), nothing)
                 }
@@ -263,7 +257,9 @@ impl Coordinator {
         }
         self.inner.metrics.quorum.sloppy_reads.inc();
         let fallback_count = u32::try_from(assignments.len()).unwrap_or(u32::MAX);
-        let (floor, id, generation) = (requirements.floor.clone(), located.id.clone(), located.generation);
+        let floor = requirements.floor.clone();
+        let id = located.id.clone();
+        let generation = located.generation;
         let requirements = ReadRequirements { votes: counted, ..requirements };
         let mut found = self.read_from_owners(located, requirements, hints, options, began, deadline).await?;
         found.counted.sloppy = fallback_count;
@@ -295,7 +291,8 @@ impl Coordinator {
         Epoch(epoch): Epoch,
         flush: bool,
     ) -> Result<bool, ReplicaError> {
-        let (place, rules) = (located.place.clone(), located.rules);
+        let place = located.place.clone();
+        let rules = located.rules;
         let sealed = self.inner.replica.highest_known_sealed(place.partition);
         let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
         self.inner.replica.store_value_hint(request).await

@@ -34,12 +34,14 @@ impl Coordinator {
         let Some(located) = self.locate(id).ok().filter(|located| located.generation == read.generation) else {
             return;
         };
-        let (this, answer) = (self.clone(), read.object.clone());
+        let this = self.clone();
+        let answer = read.object.clone();
         self.inner.env.tasks.spawn(async move {
             let have = answer.as_ref().map(|object| Bytes::copy_from_slice(&object.digest().0));
             let others = located.stores().filter(|store| *store != this.inner.me && located.route.reads_from(*store));
             let replies = join_all(others.map(|store| this.query_copy(&located, store, have.clone()))).await;
-            let (nothing, now) = (Object::new(), this.inner.env.clock.wall());
+            let nothing = Object::new();
+let now = this.inner.env.clock.wall();
             let answer = answer.as_deref().unwrap_or(&nothing);
             let is_newer = |reply: &ReplicaReply| {
                 matches!(reply, ReplicaReply::Record(copy, _) if changes_answer(answer, copy, &located.rules, now))
@@ -50,9 +52,9 @@ impl Coordinator {
     }
 
     async fn query_copy(&self, located: &ObjectRoute, store: StoreId, have: Option<Bytes>) -> ReplicaReply {
-        let read = RequestBody::Read(Read { target: located.target(), have, to_mend: false });
+        let read = RequestBody::Read(Read::new(located.target(), have));
         let reply = self.inner.peers.call(store, read, located.snapshot.read_version(), QUERY_TIMEOUT).await;
-        reply_of_body(reply.ok().and_then(|reply| reply.tell))
+        reply_of_body(reply.ok().and_then(|reply| reply.into_body()))
     }
 }
 

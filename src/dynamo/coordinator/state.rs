@@ -235,7 +235,8 @@ impl Coordinator {
         let settings = layout.settings(&id.bucket);
         let place = Place::of(layout.grid(), id, settings.generation);
         let route = routes.get(place.partition, &id.bucket);
-        let (class, generation) = (layout.class_of(settings), settings.generation);
+        let class = layout.class_of(settings);
+        let generation = settings.generation;
         let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
     }
@@ -326,7 +327,8 @@ impl Coordinator {
         self.inner.metrics.quorum.unavailable.inc();
         let up = self.inner.peers.up();
         let states = located.stores().map(|store| (store, if up.is_up(store) { "up" } else { "down" }));
-        let (newest, short_in) = (located.version(), short.layout());
+        let newest = located.version();
+        let short_in = short.layout();
         let older = match short_in {
             older if older < newest => format!(" in layout {older} (still in use until layout {newest} is complete)"),
             _ => String::new(),

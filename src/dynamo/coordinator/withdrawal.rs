@@ -54,7 +54,7 @@ impl Withdrawal<'_> {
             up.rank(owner) == Rank::Healthy
                 && up.can_coordinate_writes(owner)
                 && up.accepts_writes(owner, true)
-                && up.get(owner).is_some_and(|peer| !peer.mood.in_doubt)
+                && up.get(owner).is_some_and(|peer| !peer.flags().needs_recovery())
                 && located.route.reads_from(owner)
                 && located.level_means_same_on(level, owner)
                 && inner.peers.degradation().lock().has_quicker_disk(owner, age)
@@ -62,7 +62,8 @@ impl Withdrawal<'_> {
         if !located.stores().any(|owner| owner != inner.me && can_take_over(owner)) {
             return Ok(());
         }
-        let (name, millis) = (located.name(inner.me), age.as_millis());
+        let name = located.name(inner.me);
+        let millis = age.as_millis();
         let detail = format!("the disk of {name} has been stalled for {millis} ms, so nothing was written; retry");
         let error = Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::DiskStalled);
         Err(Error { retry_after: Some(RETRY_DELAY), ..error })
@@ -127,7 +128,8 @@ pub(super) async fn forward_to_healthy_owner(
     located: &ObjectRoute,
     write: &QuorumWrite,
 ) -> Option<Result<CoordinatedWrite, Error>> {
-    let (mut hosts, up) = (coordinator.forwarding_targets(located, write.w, Some(write)), coordinator.inner.peers.up());
+    let mut hosts = coordinator.forwarding_targets(located, write.w, Some(write));
+    let up = coordinator.inner.peers.up();
     hosts.retain(|host| up.rank(*host) == Rank::Healthy);
     let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
     let wrote = coordinator.forward_write_to(located, write, &hosts, no_host).await;

@@ -95,7 +95,9 @@ impl Degradation {
 
     /// Takes the periodic sample. `stall` is the time by which its timer was late.
     pub(super) fn sample(&self, peers: &Peers, stall: Duration) {
-        let (me, up, mut monitor) = (peers.hello(), peers.up(), self.lock());
+        let me = peers.hello();
+        let up = peers.up();
+        let mut monitor = self.lock();
         let others = up.peers.iter().filter(|(store, peer)| peer.up && **store != me.store);
         let chain = peers.inner.chain.load_full();
         let region_of = |store| Some(chain.as_ref()?.member(store)?.region.as_str());
@@ -138,12 +140,14 @@ fn publish(peers: &Peers, monitor: &DegradationMonitor) {
     let misses_layout = monitor.own_cause() == Some(Cause::SlowDisk) && is_behind();
     peers.degradation().misses_layout.store(misses_layout, Ordering::Relaxed);
     let own = monitor.own_cause().map(|cause| (peers.hello().store, Verdict::Reported(cause)));
-    let (verdicts, before): (BTreeMap<_, _>, _) = (monitor.verdicts().chain(own).collect(), peers.up());
+    let verdicts: BTreeMap<_, _> = monitor.verdicts().chain(own).collect();
+    let before = peers.up();
     if verdicts == before.verdicts || peers.inner.env.buggify.injects(Bug::IgnoreDegradation) {
         return;
     }
     peers.update_up_set(|up| up.verdicts.clone_from(&verdicts));
-    let (after, chain) = (peers.up(), peers.inner.chain.load());
+    let after = peers.up();
+    let chain = peers.inner.chain.load();
     for &store in after.peers.keys().filter(|store| before.degradation(**store) != after.degradation(**store)) {
         let name = chain.as_ref().and_then(|chain| member_of(chain, store)).map_or("", |member| &member.name);
         match after.degradation(store) {

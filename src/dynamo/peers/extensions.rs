@@ -87,7 +87,8 @@ impl Peers {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<M::Reply, ExtensionError>> {
         let call = self.call_as(M::NAME, store, extension::encode_request(message), 0, Vec::new(), timeout);
-        let (this, boot) = (self.clone(), self.boot_of(store));
+        let this = self.clone();
+        let boot = self.boot_of(store);
         Box::pin(async move {
             let reply = interpret::<M>(call.await?);
             if let (Err(ExtensionError::Unsupported), Some(boot)) = (&reply, boot) {
@@ -144,7 +145,7 @@ fn refuse(code: RefusalCode, detail: &str) -> BoxFuture<'static, Reply> {
 }
 
 fn interpret<M: Extension>(reply: Reply) -> Result<M::Reply, ExtensionError> {
-    match reply.tell {
+    match reply.into_body() {
         Some(ReplyBody::Refused(refusal)) => Err(match refusal.why() {
             RefusalCode::Unknown | RefusalCode::Malformed => ExtensionError::Unsupported,
             // Only a node that predates extensions checks membership for a message that is open to all.

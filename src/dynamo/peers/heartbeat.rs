@@ -72,7 +72,7 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
             }
             peers.degradation().lock().on_heartbeat_ended(store, now);
             match answer {
-                Ok(answer) => on_heartbeat_reply(&peers, store, &answer, (sent, sent_wall), now).await,
+                Ok(answer) => on_heartbeat_reply(&peers, store, &answer, sent, sent_wall, now).await,
                 // A full local queue is no evidence about the peer.
                 Err(CallError::Busy(_)) => every = BUSY_RETRY_DELAY,
                 Err(error) => {
@@ -154,17 +154,18 @@ async fn on_heartbeat_reply(
     peers: &Peers,
     store: StoreId,
     answer: &CallResponse,
-    (sent, sent_wall): (Mono, Wall),
+    sent: Mono,
+    sent_wall: Wall,
     now: Mono,
 ) {
-    if let Some(ReplyBody::Refused(refused)) = &answer.reply.tell
+    if let Some(ReplyBody::Refused(refused)) = answer.reply.body()
         && refused.why() == RefusalCode::Ended
     {
         // The member knows this store at another address.
         peers.record_refusal(store, true);
         explain_unreached(peers, store, &refused.detail);
     }
-    let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
+    let Some(ReplyBody::Alive(beat)) = answer.reply.body() else { return };
     peers.record_peer_layout_version(&answer.from, answer.reply.head);
     peers.record_member_lag(store, answer.reply.head);
     peers.inner.distances.record(peers, store, now.since(sent));
@@ -172,7 +173,7 @@ async fn on_heartbeat_reply(
     peers.inner.contact.on_heartbeat_reply(peers, store, sent, answer.reply.head);
     peers.clock().on_heartbeat_reply(store, ClockPair { mono: sent, wall: sent_wall }, now.since(sent), beat);
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
-    let mood = PeerFlags::from_bits(beat.state);
+    let flags = PeerFlags::from_bits(beat.state);
     let up = peers.up();
     let before = up.get(store);
     let same_process =
@@ -196,12 +197,12 @@ async fn on_heartbeat_reply(
     let run_of = |hello: &Hello| (hello.generation, hello.incarnation);
     let same_run =
         |peer: &PeerStatus| peer.hello.as_ref().is_some_and(|candidate| run_of(candidate) == run_of(&answer.from));
-    if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.mood == mood && same_run(peer)) {
+    if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.flags() == flags && same_run(peer)) {
         return;
     }
     peers.inner.has_reached_cluster.store(true, Ordering::Release);
     let since = if was_up { before.map_or(now, |peer| peer.since) } else { now };
-    let status = PeerStatus { up: true, since, mood, hello: Some(answer.from.clone()), why: String::new() };
+    let status = PeerStatus { up: true, since, mood: flags, hello: Some(answer.from.clone()), why: String::new() };
     peers.update_up_set(|up| {
         // The entry is missing if the member was removed in the meantime.
         if let Some(peer) = up.peers.get_mut(&store) {

@@ -50,7 +50,7 @@ impl CheckReply {
 
 async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply {
     match peers.call(store, RequestBody::Recall(LastRunRequest { remember }), 0, IDENTITY_CHECK_TIMEOUT).await {
-        Ok(reply) => match reply.tell {
+        Ok(reply) => match reply.into_body() {
             Some(ReplyBody::Recalled(record)) => CheckReply::Remembers(PeerRecord::from(&record)),
             Some(ReplyBody::Refused(refused)) if refused.why() == RefusalCode::Ended => {
                 CheckReply::Refuses(refused.detail)
@@ -117,7 +117,9 @@ impl Peers {
         refused: Option<String>,
     ) -> Result<Option<String>, ReplicaError> {
         let response = join_all(members.iter().map(|store| query_peer(self, *store, false))).await;
-        let (mut answers, mut answered, mut refusal) = (Vec::new(), Vec::new(), refused);
+        let mut answers = Vec::new();
+        let mut answered = Vec::new();
+        let mut refusal = refused;
         for (response, store) in response.into_iter().zip(members) {
             match response {
                 CheckReply::Remembers(remembered) => {
@@ -183,7 +185,8 @@ impl Peers {
         identity.block_writes(WriteBlockReason::WentBack);
         self.inner.replica.roll_back().await?;
         identity.catch_up(generation, progress)?;
-        let (generation, incarnation) = (identity.generation(), identity.incarnation());
+        let generation = identity.generation();
+        let incarnation = identity.incarnation();
         self.update_hello(|hello| (hello.generation, hello.incarnation) = (generation, incarnation));
         identity.unblock_writes(WriteBlockReason::WentBack);
         Ok(())

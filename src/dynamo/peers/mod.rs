@@ -95,6 +95,22 @@ pub struct PeerFlags {
 }
 
 impl PeerFlags {
+    pub(crate) const fn blocks_writes(self) -> bool {
+        self.mints_not
+    }
+
+    pub(crate) const fn needs_recovery(self) -> bool {
+        self.in_doubt
+    }
+
+    pub(crate) const fn cannot_vote(self) -> bool {
+        self.silent
+    }
+
+    pub(crate) const fn has_hints_for_recipient(self) -> bool {
+        self.owes
+    }
+
     fn bits(self) -> u32 {
         u32::from(self.mints_not)
             | u32::from(self.read_only) << 1
@@ -143,6 +159,12 @@ pub struct PeerStatus {
     pub why: String,
 }
 
+impl PeerStatus {
+    pub(crate) const fn flags(&self) -> PeerFlags {
+        self.mood
+    }
+}
+
 /// A member that knows a newer layout than this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerWithNewerLayout {
@@ -172,21 +194,21 @@ impl UpSet {
     /// Returns whether the member is up and can coordinate writes.
     #[must_use]
     pub fn can_coordinate_writes(&self, store: StoreId) -> bool {
-        self.peers.get(&store).is_some_and(|peer| peer.up && !peer.mood.mints_not && !peer.mood.draining)
+        self.peers.get(&store).is_some_and(|peer| peer.up && !peer.flags().blocks_writes() && !peer.flags().draining)
     }
 
     /// Returns whether the member is up and can store a write. `grows` is true if the write adds a value.
     #[must_use]
     pub fn accepts_writes(&self, store: StoreId, grows: bool) -> bool {
         let accepts = |flags: PeerFlags| !(flags.read_only || grows && flags.deletes_only);
-        self.peers.get(&store).is_some_and(|peer| peer.up && accepts(peer.mood))
+        self.peers.get(&store).is_some_and(|peer| peer.up && accepts(peer.flags()))
     }
 
     /// Returns whether the member is up and can store a hint as a fallback. `grows` is true if the write adds a value.
     #[must_use]
     pub fn can_be_fallback(&self, store: StoreId, grows: bool) -> bool {
         self.accepts_writes(store, grows)
-            && self.get(store).is_some_and(|peer| !peer.mood.hints_full && !peer.mood.draining)
+            && self.get(store).is_some_and(|peer| !peer.flags().hints_full && !peer.flags().draining)
     }
 
     /// Returns a member's status.
@@ -384,10 +406,13 @@ impl Peers {
         if self.inner.chain.load().is_none() || self.inner.watching.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (me, since, hello) = (self.hello().store, self.inner.env.clock.now(), Some(self.hello()));
+        let me = self.hello().store;
+        let since = self.inner.env.clock.now();
+        let hello = Some(self.hello());
         self.update_up_set(|up| {
-            let (mood, hello) = (PeerFlags::default(), hello.clone());
-            up.peers.insert(me, PeerStatus { up: true, since, mood, hello, why: String::new() });
+            let flags = PeerFlags::default();
+            let hello = hello.clone();
+            up.peers.insert(me, PeerStatus { up: true, since, mood: flags, hello, why: String::new() });
         });
         self.update_heartbeat_targets();
         heartbeat::start_failure_detection(self);
@@ -408,8 +433,10 @@ impl Peers {
         self.update_up_set(|up| {
             up.peers.retain(|store, _| *store == me || members.contains_key(store));
             for store in members.keys().filter(|store| **store != me) {
-                let (mood, hello) = (PeerFlags::default(), None);
-                let unknown = || PeerStatus { up: false, since, mood, hello, why: heartbeat::NO_REPLY_YET.into() };
+                let flags = PeerFlags::default();
+                let hello = None;
+                let unknown =
+                    || PeerStatus { up: false, since, mood: flags, hello, why: heartbeat::NO_REPLY_YET.into() };
                 up.peers.entry(*store).or_insert_with(unknown);
             }
         });
@@ -518,13 +545,13 @@ impl Peers {
     /// Returns whether this node or any live member is serving clients.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.inner.flags.load().busy || self.up().peers.values().any(|peer| peer.up && peer.mood.busy)
+        self.inner.flags.load().busy || self.up().peers.values().any(|peer| peer.up && peer.flags().busy)
     }
 
     /// Returns whether a live member has hints to deliver to this node.
     #[must_use]
     pub fn has_incoming_hints(&self) -> bool {
-        self.up().peers.values().any(|peer| peer.up && peer.mood.owes)
+        self.up().peers.values().any(|peer| peer.up && peer.flags().has_hints_for_recipient())
     }
 
     /// Returns the local clock's offset from the members' median in milliseconds, and whether it exceeds the drift
@@ -758,9 +785,11 @@ impl Peers {
         let served = traced.map(|trace| trace::RequestSpan::to_peer(&self.inner.env, trace, &from, &request));
         let reply: BoxFuture<'static, Reply> = match &request.ask {
             Some(RequestBody::Heartbeat(theirs)) => {
-                let (this, progress) = (self.clone(), theirs.progress);
+                let this = self.clone();
+                let progress = theirs.progress;
                 let beat = self.build_heartbeat(from.store);
-                let (flags, now) = (PeerFlags::from_bits(beat.state), self.inner.env.clock.now());
+                let flags = PeerFlags::from_bits(beat.state);
+                let now = self.inner.env.clock.now();
                 self.recognition().on_heartbeat(from.store, from.boot, flags, now);
                 if this.inner.still_joining.lock().remove(&from.store) {
                     this.inner.peer_joined.notify_waiters();
@@ -781,7 +810,8 @@ impl Peers {
                 Box::pin(async { Reply::refused(RefusalCode::NotOwner, "this process is not a member of the cluster") })
             }
             Some(RequestBody::Recall(recall)) => {
-                let (this, remember) = (self.clone(), recall.remember);
+                let this = self.clone();
+                let remember = recall.remember;
                 self.recognition().on_identity_check(from.store, from.boot, remember);
                 Box::pin(async move { this.handle_identity_check(&from, remember).await })
             }

@@ -76,7 +76,8 @@ impl ObservedStores {
         }
         self.change(replica, store, |observation| {
             if generation > observation.generation {
-                (observation.generation, observation.boot) = (generation, boot);
+                observation.generation = generation;
+                observation.boot = boot;
             }
         })
         .await
@@ -99,7 +100,8 @@ impl ObservedStores {
         if self.flushing.try_lock().is_err() {
             return Ok(());
         }
-        let (generation, boot) = (hello.generation, hello.boot);
+        let generation = hello.generation;
+        let boot = hello.boot;
         self.change(replica, hello.store, |observation| {
             if (observation.generation, observation.boot) == (generation, boot) {
                 observation.progress = observation.progress.max(progress);

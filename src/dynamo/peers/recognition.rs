@@ -27,7 +27,7 @@ struct RoutingFlags {
 
 impl From<PeerFlags> for RoutingFlags {
     fn from(flags: PeerFlags) -> Self {
-        Self { writes_blocked: flags.mints_not, draining: flags.draining, unsynced: flags.in_doubt }
+        Self { writes_blocked: flags.blocks_writes(), draining: flags.draining, unsynced: flags.needs_recovery() }
     }
 }
 
@@ -85,13 +85,16 @@ impl Peers {
 
     /// Returns whether the member's process considers this one up and knows its current flags.
     pub(crate) fn is_counted_by(&self, member: &Hello) -> bool {
-        let (flags, now) = (**self.inner.flags.load(), self.inner.env.clock.now());
+        let flags = **self.inner.flags.load();
+        let now = self.inner.env.clock.now();
         self.recognition().is_counted_by(member.store, member.boot, flags, now)
     }
 
     /// Returns whether every live member that sends heartbeats to this node knows its current flags.
     pub(crate) fn are_flags_known(&self) -> bool {
-        let (flags, now, up) = (**self.inner.flags.load(), self.inner.env.clock.now(), self.up());
+        let flags = **self.inner.flags.load();
+        let now = self.inner.env.clock.now();
+        let up = self.up();
         self.recognition().recent(now).all(|(store, heartbeats)| !up.is_up(store) || heartbeats.confirm(flags))
     }
 }
@@ -103,8 +106,11 @@ mod tests {
     /// Replays a member's requests: `h` heartbeat, `u` heartbeat answered as unsynced, `q` the query that opens an
     /// identity check, `r` the request to record its run, `n` heartbeat of a new process, `.` a silent second.
     fn is_counted_after(requests: &str) -> bool {
-        let (mut recognition, store, mut now) = (Recognition::default(), StoreId::from_bits(1), Mono(1));
-        let (flags, mut boot) = (PeerFlags::default(), 1);
+        let mut recognition = Recognition::default();
+        let store = StoreId::from_bits(1);
+        let mut now = Mono(1);
+        let flags = PeerFlags::default();
+        let mut boot = 1;
         for request in requests.chars() {
             boot += u64::from(request == 'n');
             match request {

@@ -89,7 +89,8 @@ impl Peers {
     /// Records that the member now runs on this directory. Call it after [`MoveAnnouncer::resync_if_unclean`]. Does
     /// nothing at an unrecorded address, where a copy has not been marked for resync.
     pub(crate) async fn claim_directory(&self) -> Result<(), ReplicaError> {
-        let (hello, replica) = (self.hello(), &self.inner.replica);
+        let hello = self.hello();
+        let replica = &self.inner.replica;
         let is_at_recorded_address =
             self.member(hello.store).is_some_and(|me| self.address_of(&me) == hello.peer_address);
         match replica.storage().directory_id() {
@@ -235,7 +236,8 @@ impl MoveAnnouncer {
         self.reported = moved.filter_map(|at| Some((StoreId::from_slice(&at.store)?, at.address.clone()))).collect();
         self.check_replies(&replies)?;
         // Record the move locally first, so that a later return to the old address is announced too.
-        let (old, new) = (self.peers.address_of(&self.me), self.peers.hello().peer_address.clone());
+        let old = self.peers.address_of(&self.me);
+        let new = self.peers.hello().peer_address.clone();
         if old != new {
             self.peers.record_move(&self.me, &old, &new).await;
         }
@@ -263,7 +265,8 @@ impl MoveAnnouncer {
 
     /// Returns the addresses at which the members that are down may be found.
     fn targets(&self) -> BTreeSet<String> {
-        let (chain, up) = (self.peers.inner.chain.load_full(), self.peers.up());
+        let chain = self.peers.inner.chain.load_full();
+        let up = self.peers.up();
         let is_missing = |store| store != self.me.store && !up.is_up(store);
         let missing = chain.iter().flat_map(|chain| members_of(chain)).filter(|member| is_missing(member.store));
         let mut targets: BTreeSet<String> = missing.map(|member| self.peers.address_of(member)).collect();

@@ -286,7 +286,8 @@ impl AntiEntropy {
 
     /// Repairs one partition that is marked for anti-entropy and whose replicas are all up.
     async fn repair_marked_partition(&self, snapshot: &LayoutSnapshot) {
-        let (up, now) = (self.inner.peers.up(), self.inner.env.clock.now());
+        let up = self.inner.peers.up();
+        let now = self.inner.env.clock.now();
         let marked = self.inner.marks.lock().due_partitions(&self.inner.replica.hints().marked(), now);
         let mut marked = marked.into_iter();
         let all_up = |partition: PartitionId| {
@@ -316,7 +317,8 @@ impl AntiEntropy {
 
     /// Like [`AntiEntropy::repair`], but reports progress to a callback and also returns the last error.
     pub async fn repair_with_progress(&self, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
-        let (mut done, mut reason) = (Repaired::default(), None);
+        let mut done = Repaired::default();
+        let mut reason = None;
         let Some(snapshot) = self.member_layouts() else {
             return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
         };
@@ -371,13 +373,15 @@ impl AntiEntropy {
     fn due_now(&self, snapshot: &LayoutSnapshot) -> Vec<StoreId> {
         let Inner { env, peers, interval, .. } = &*self.inner;
         let interval = interval.get();
-        let (now, up) = (env.clock.now(), peers.up());
+        let now = env.clock.now();
+        let up = peers.up();
         let within = |time: Duration| Duration::from_micros(env.entropy.below(time.as_micros() as u64 + 1));
         let mine: BTreeSet<StoreId> = other_members(snapshot).filter(|peer| snapshot.me < *peer).collect();
         let mut all = self.inner.due.lock();
         all.retain(|peer, _| mine.contains(peer));
         let mut due = Vec::new();
-        let (timeout, owed) = (MAX_HINT_WAIT.min(interval / 2), peers.has_incoming_hints());
+        let timeout = MAX_HINT_WAIT.min(interval / 2);
+        let owed = peers.has_incoming_hints();
         for peer in mine {
             let up_since = up.get(peer).filter(|status| status.up).map(|status| status.since);
             let soon = now + DELAY_AFTER_NODE_UP.min(interval / 2) + within(DELAY_AFTER_NODE_UP.min(interval) / 2);
@@ -393,7 +397,7 @@ impl AntiEntropy {
             schedule.at = schedule.at.min(now + interval);
             if up_since.is_some() && schedule.at <= now {
                 let missing = owed
-                    || up.get(peer).is_some_and(|status| status.mood.catching_up)
+                    || up.get(peer).is_some_and(|status| status.flags().catching_up)
                     || self.inner.replica.hints().waiting(peer).is_some();
                 if missing && now < *schedule.postponed_since.get_or_insert(now) + timeout {
                     continue;
@@ -417,7 +421,8 @@ impl AntiEntropy {
         on_progress: ProgressFn<'_>,
     ) -> (Repaired, Option<String>) {
         let mut permit = RoundPermit::acquire(&self.inner).await;
-        let (mut done, mut last_error) = (Repaired::default(), None);
+        let mut done = Repaired::default();
+        let mut last_error = None;
         let Some(snapshot) = self.member_layouts() else {
             return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
         };
@@ -525,7 +530,8 @@ impl AntiEntropy {
         params: &mut CompareParams,
         partitions: &[PartitionId],
     ) -> Result<(Vec<PartitionId>, Vec<PartitionId>), RepairError> {
-        let (mut same, mut differ) = (Vec::new(), Vec::new());
+        let mut same = Vec::new();
+        let mut differ = Vec::new();
         for _ in 0..TRIES {
             // Unsynced partitions are omitted; recovery handles them first.
             let trees = self.retry_if_overloaded(|| self.inner.replica.trees(partitions, params)).await?;
@@ -674,7 +680,9 @@ impl AntiEntropy {
             return Ok(None);
         }
         let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
-        let (mut bytes, mut sent, mut refused) = (None, None, None);
+        let mut bytes = None;
+        let mut sent = None;
+        let mut refused = None;
         // Take the GC epoch before reading the record.
         let epoch = replica.epoch(place.partition).0;
         // Send the local copy first. If the peer was merely stale, the following read needs only a digest match.
@@ -682,7 +690,8 @@ impl AntiEntropy {
             && let Some(record) = self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?
         {
             let size = record.len() as u64;
-            (bytes, sent) = (Some(size), Some(Bytes::copy_from_slice(&digest_of_record(&record).0)));
+            bytes = Some(size);
+            sent = Some(Bytes::copy_from_slice(&digest_of_record(&record).0));
             self.inner.rate.pace(size).await;
             // Register as in flight before checking the layout, but after the rate limit, because the guard delays
             // layout acknowledgements.
@@ -697,7 +706,7 @@ impl AntiEntropy {
             };
         }
         if difference.exchange != Exchange::Send {
-            let read = Read { target: target.clone(), have: sent, to_mend: true };
+            let read = Read::for_recovery(target.clone(), sent);
             let ReplyBody::Copy(copy) = self.call_peer(snapshot, peer, RequestBody::Read(read)).await? else {
                 return Err(RepairError::UnexpectedReply);
             };
@@ -715,9 +724,10 @@ impl AntiEntropy {
 
     async fn merge(&self, layout: &Layout, target: Target, record: Bytes, epoch: Epoch) -> Result<(), RepairError> {
         let Inner { replica, window, .. } = &*self.inner;
-        let state = || (record.clone(), epoch);
-        self.retry_if_overloaded(|| merge_into(replica, layout, *window, target.clone(), state(), MergeCause::Repair))
-            .await
+        self.retry_if_overloaded(|| {
+            merge_into(replica, layout, *window, target.clone(), record.clone(), epoch, MergeCause::Repair)
+        })
+        .await
     }
 
     async fn call_peer(
@@ -730,7 +740,7 @@ impl AntiEntropy {
         let version = snapshot.newest().version();
         let call = peers.call(peer, body, version, RPC_TIMEOUT);
         let reply = yield_to_layout_change(layout_manager, peers, peer, version, call).await;
-        match reply?.tell {
+        match reply?.into_body() {
             Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
             Some(body) => Ok(body),
             None => Err(RepairError::UnexpectedReply),

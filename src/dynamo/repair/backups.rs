@@ -69,15 +69,19 @@ impl Backups {
     /// Reads `length` bytes of a file in a member's part, or fewer at its end.
     pub(crate) async fn read(
         &self,
-        (id, member, file): (&str, &str, &str),
+        id: &str,
+        member: &str,
+        file: &str,
         offset: u64,
         length: u64,
     ) -> Result<Bytes, Error> {
         let busy = |_| Error::refused(ErrorCode::Overloaded, "this node is reading too many snapshot files; retry");
-        let (_permit, mut data) = (self.reads.try_acquire().map_err(busy)?, BytesMut::with_capacity(length as usize));
+        let _permit = self.reads.try_acquire().map_err(busy)?;
+        let mut data = BytesMut::with_capacity(length as usize);
         loop {
             let done = data.len() as u64;
-            let (offset, wanted) = (offset.saturating_add(done), PIECE_BYTES.min(length.saturating_sub(done)));
+            let offset = offset.saturating_add(done);
+            let wanted = PIECE_BYTES.min(length.saturating_sub(done));
             let request =
                 SnapshotReadRequest { id: id.to_owned(), file: Some(file.to_owned()), offset, length: wanted };
             let piece = self.request(member, request).await?.data;
@@ -93,12 +97,13 @@ impl Backups {
         let layouts = layouts.ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is not in a cluster"))?;
         let member = layouts.newest().members().iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| Error::refused(ErrorCode::NotKnown, format!("{name:?} is not a member")))?;
-        let reply = match member.store == layouts.me {
-            true => read_local(&self.replica, request).await,
-            false => self.peers.send(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
+        let reply = if member.store == layouts.me {
+            read_local(&self.replica, request).await
+        } else {
+            self.peers.send(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
                 let code = if error == ExtensionError::Unsupported { ErrorCode::NotYet } else { ErrorCode::NotServing };
                 Error::refused(code, format!("cannot read the snapshot on {name}: {error}"))
-            })?,
+            })?
         };
         if reply.is_unknown {
             return Err(Error::refused(ErrorCode::NotKnown, format!("{name} has no snapshot with this ID")));

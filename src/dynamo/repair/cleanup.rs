@@ -62,7 +62,8 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
 
 impl CleanupWorker {
     async fn run(self) {
-        let (mut changes, mut signal) = (self.layout_manager.changes(), self.worker.run_signal());
+        let mut changes = self.layout_manager.changes();
+        let mut signal = self.worker.run_signal();
         let mut cleared = None;
         let mut clean = CleanPartitions::new();
         let mut last_scan = self.env.clock.now();
@@ -111,7 +112,9 @@ impl CleanupWorker {
         }
         let classes = placements(snapshot.chain.live());
         let view = snapshot.view();
-        let (mut kept, mut partitions, mut objects) = (None, 0_u32, 0);
+        let mut kept = None;
+        let mut partitions = 0_u32;
+        let mut objects = 0;
         let grid = snapshot.newest().grid();
         for partition in grid.partitions() {
             self.worker.progress(u64::from(partition.0), u64::from(grid.q()));
@@ -169,7 +172,8 @@ impl CleanupWorker {
                     self.replica.renew_ownership_ids(vec![partition]).await?;
                     started = true;
                 }
-                let (layout_manager, replica) = (self.layout_manager.clone(), self.replica.clone());
+                let layout_manager = self.layout_manager.clone();
+                let replica = self.replica.clone();
                 let spared = move |bucket: &Bucket| {
                     replica.snapshot_in_progress()
                         || layout_manager.snapshot().is_none_or(|now| {
@@ -227,7 +231,8 @@ impl CleanupWorker {
         }
         for (owners, mut unmatched) in by_owners {
             // One replica usually has every object, so the others need not be listed.
-            let (up, mut sources) = (self.peers.up(), owners.clone());
+            let up = self.peers.up();
+            let mut sources = owners.clone();
             sources.sort_by_key(|source| up.rank(*source));
             for source in sources {
                 let Some(to) = unmatched.keys().next_back().cloned() else { break };
@@ -272,7 +277,7 @@ impl CleanupWorker {
                 .iter()
                 .map(|owner| self.peers.call(*owner, RequestBody::Write(write.clone()), version, RPC_TIMEOUT));
             let response: Vec<ReplyBody> =
-                join_all(sent).await.into_iter().filter_map(|reply| reply.ok()?.tell).collect();
+                join_all(sent).await.into_iter().filter_map(|reply| reply.ok()?.into_body()).collect();
             // GC waits for cleanup, so data older than a sealed epoch was already handed off and has reappeared through
             // a rollback.
             if response
@@ -302,13 +307,14 @@ impl CleanupWorker {
         to: &Bytes,
         wanted: &BTreeMap<Bytes, Digest>,
     ) -> Option<Vec<Bytes>> {
-        let (mut matched, mut after) = (Vec::new(), after.clone());
+        let mut matched = Vec::new();
+        let mut after = after.clone();
         loop {
             let most = u32::try_from(2 * LIST).unwrap_or(u32::MAX);
             let list = ListDigests { partition: partition.0, after, to: to.clone(), most };
             let version = snapshot.newest().version();
             let reply = self.peers.call(owner, RequestBody::ListDigests(list), version, RPC_TIMEOUT).await.ok()?;
-            let Some(ReplyBody::Digests(digests)) = reply.tell else { return None };
+            let Some(ReplyBody::Digests(digests)) = reply.into_body() else { return None };
             for item in digests.entries {
                 if Digest::from_slice(&item.digest).is_some_and(|digest| wanted.get(&item.stored) == Some(&digest)) {
                     matched.push(item.stored);

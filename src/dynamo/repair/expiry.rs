@@ -33,7 +33,9 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
             let pause = ROUND / 2 + Duration::from_millis(this.env.entropy.below(60_000));
             worker.wait_for_next_run(&mut signal, pause).await;
             let Some(newest) = layout_manager.newest() else { continue };
-            let (_run, mut dropped, mut failures) = (worker.begin(), 0, Failures::default());
+            let _run = worker.begin();
+            let mut dropped = 0;
+            let mut failures = Failures::default();
             for partition in newest.grid().partitions() {
                 worker.progress(u64::from(partition.0), u64::from(newest.grid().q()));
                 worker.wait_if_paused().await;
@@ -63,7 +65,8 @@ struct Expiry {
 
 impl Expiry {
     async fn expire(&self, worker: &Worker, partition: PartitionId) -> Result<u64, ReplicaError> {
-        let (mut after, mut dropped) = (Bytes::new(), 0);
+        let mut after = Bytes::new();
+        let mut dropped = 0;
         loop {
             let began = self.env.clock.now();
             let (some, next) = self.replica.expire_counted(partition, after).await?;

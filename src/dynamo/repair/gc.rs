@@ -231,7 +231,8 @@ impl Reaper {
         if due.is_empty() {
             return self.update_gauges();
         }
-        let (_run, total) = (worker.begin(), due.len() as u64);
+        let _run = worker.begin();
+        let total = due.len() as u64;
         let collected: u64 = futures_util::stream::iter(due.into_iter().enumerate())
             .map(async |(done, partition)| {
                 worker.wait_if_paused().await;
@@ -292,7 +293,9 @@ impl Reaper {
     async fn process_partition(&self, snapshot: &LayoutSnapshot, layout: &Layout, partition: PartitionId) -> u64 {
         let Some(claim) = self.try_claim(partition) else { return 0 };
         let Inner { env, worker, .. } = &*self.inner;
-        let (mut waits, mut collected, mut scan_time) = (GcBacklog::default(), 0, Duration::ZERO);
+        let mut waits = GcBacklog::default();
+        let mut collected = 0;
+        let mut scan_time = Duration::ZERO;
         let ended = self.collect(snapshot, layout, partition, &mut waits, &mut collected, &mut scan_time).await;
         if let Err(GcError::HeldUp(held_up)) = &ended {
             debug!(%partition, by = %held_up.by, why = held_up.why, "tombstone GC is blocked by a node");
@@ -313,9 +316,10 @@ impl Reaper {
         {
             let mut memory = self.lock_state();
             memory.due.insert(partition, env.clock.now() + pause);
-            match waits == GcBacklog::default() {
-                true => drop(memory.backlog.remove(&partition)),
-                false => drop(memory.backlog.insert(partition, waits)),
+            if waits == GcBacklog::default() {
+                drop(memory.backlog.remove(&partition))
+            } else {
+                drop(memory.backlog.insert(partition, waits))
             }
         }
         drop(claim);
@@ -347,7 +351,9 @@ impl Reaper {
         let linger = u64::try_from(self.grace_period().as_millis()).unwrap_or(u64::MAX);
         let before = Wall(env.clock.wall().0.saturating_sub(linger));
         // Scan only the buckets that this node coordinates.
-        let (me, up, scan_layout) = (snapshot.me, self.inner.peers.up(), layout.clone());
+        let me = snapshot.me;
+        let up = self.inner.peers.up();
+        let scan_layout = layout.clone();
         let owners = owners(layout, partition);
         let all_up = owners.iter().all(|store| *store == me || up.is_up(*store));
         let mine: BucketFn<bool> = Arc::new(move |bucket| {
@@ -367,9 +373,12 @@ impl Reaper {
         let mut after = Bytes::new();
         replica.begin_gc_scan(partition);
         loop {
-            let (mut listed, mut next, mut bytes) = (Vec::new(), None, 0);
+            let mut listed = Vec::new();
+            let mut next = None;
+            let mut bytes = 0;
             while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
-                let (mine, began) = (Arc::clone(&mine), env.clock.now());
+                let mine = Arc::clone(&mine);
+                let began = env.clock.now();
                 let found = replica.counted_deletions(partition, after.clone(), before, few, mine).await?;
                 let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
                 bytes += some;
@@ -542,7 +551,8 @@ impl Reaper {
         let mut all = ReplicaStatuses { sealed: self.inner.replica.sealed(partition), ..ReplicaStatuses::default() };
         // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
         for _ in 0..2 {
-            let (sealed, before) = (all.sealed, std::mem::take(&mut all.current));
+            let sealed = all.sealed;
+            let before = std::mem::take(&mut all.current);
             let request = GcRequest::status_query(partition.0, sealed);
             let targets = owners.iter().filter(|owner| before.get(owner).is_none_or(|status| status.sealed < sealed));
             let targets: Vec<StoreId> = targets.copied().collect();
@@ -670,7 +680,7 @@ impl Reaper {
         }
         let why = match peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT).await
         {
-            Ok(reply) => match reply.tell {
+            Ok(reply) => match reply.into_body() {
                 Some(ReplyBody::Collected(response)) => return Ok(response),
                 Some(ReplyBody::Refused(refused)) => refused.detail,
                 _ => "it sent an unexpected reply".to_owned(),

@@ -311,10 +311,15 @@ impl Hints {
 
     async fn replay(self, target: StoreId) {
         let Inner { env, peers, worker, .. } = &*self.inner;
-        let (mut window, mut attempt, mut started, mut swept) = (AdaptiveWindow::new(WINDOW), 0, false, None);
-        let (mut at, mut redirect) = (Bytes::new(), RedirectState::default());
+        let mut window = AdaptiveWindow::new(WINDOW);
+        let mut attempt = 0;
+        let mut started = false;
+        let mut swept = None;
+        let mut at = Bytes::new();
+        let mut redirect = RedirectState::default();
         let mut bundles = Bundles::new(peers, RPC_TIMEOUT);
-        let (mut changes, mut signal) = (peers.watch(), worker.run_signal());
+        let mut changes = peers.watch();
+        let mut signal = worker.run_signal();
         while !self.finish_if_drained(target) {
             if worker.is_paused() {
                 self.update_status(target, |replaying| replaying.stage = HandoffStage::Paused);
@@ -367,7 +372,8 @@ impl Hints {
                     ));
                     self.inner.metrics.hints.failures.inc();
                     self.update_status(target, |replaying| {
-                        (replaying.stage, replaying.trouble) = (HandoffStage::BackingOff, Some(reason.to_string()));
+                        replaying.stage = HandoffStage::BackingOff;
+                        replaying.trouble = Some(reason.to_string());
                     });
                     worker.wait_for_next_run(&mut signal, RETRY_BACKOFF.delay(attempt, env.entropy.u64())).await;
                     attempt += 1;
@@ -403,7 +409,8 @@ impl Hints {
             return;
         }
         let Some(snapshot) = layout_manager.snapshot() else { return };
-        let (now, live) = (env.clock.now(), snapshot.live());
+        let now = env.clock.now();
+        let live = snapshot.live();
         if redirect.live != live {
             *redirect = RedirectState { live, scans_left: 2, at: now, attempt: 0 };
         }
@@ -448,10 +455,15 @@ impl Hints {
         at: &mut Bytes,
         redirect: bool,
     ) -> Result<(), RoundError> {
-        let (mut after, mut last, mut unsent, mut consecutive) = (std::mem::take(at), false, None, 0);
-        let (mut ended, mut failed) = (0_u64, None);
+        let mut after = std::mem::take(at);
+        let mut last = false;
+        let mut unsent = None;
+        let mut consecutive = 0;
+        let mut ended = 0_u64;
+        let mut failed = None;
         let mut queue: VecDeque<(Bytes, Hint)> = VecDeque::new();
-        let (mut sending, mut calls) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut sending = FuturesUnordered::new();
+        let mut calls = FuturesUnordered::new();
         loop {
             let size = window.size().min(self.max_window(target));
             // Refill only when half the window is free, so that reads, remote merges and removals are batched.
@@ -473,7 +485,8 @@ impl Hints {
                             if page.unreadable > 0 {
                                 failed = Some(RoundError::Unreadable(page.unreadable));
                             }
-                            (last, after) = (page.next.is_none(), page.next.unwrap_or_default());
+                            last = page.next.is_none();
+                            after = page.next.unwrap_or_default();
                         }
                         // Still wait for the in-flight sends.
                         Err(error) => unsent = Some(RoundError::Scan(error)),
@@ -486,7 +499,8 @@ impl Hints {
             let Some(sent) = bundles.drive(&mut sending, &mut calls).await else { break };
             match sent {
                 Ok(took) => {
-                    (consecutive, ended) = (0, ended + 1);
+                    consecutive = 0;
+                    ended += 1;
                     took.into_iter().for_each(|took| window.on_answer(took));
                 }
                 Err(DeliveryError::Key(reason)) => {
@@ -633,8 +647,11 @@ impl Hints {
         let owns = !layouts_owning(&snapshot, partition, &id, target).is_empty();
         let took = if hint.kept.is_some() && (!owns || snapshot.chain.live().len() > 1) {
             for owner in self.broadcast_value_hint(bundles, &snapshot, &place, &id, target, &write).await? {
-                let (place, record, epoch) = (place.clone(), record.clone(), write.epoch);
-                let (sealed, since) = (replica.highest_known_sealed(partition), Some(hint.since));
+                let place = place.clone();
+                let record = record.clone();
+                let epoch = write.epoch;
+                let sealed = replica.highest_known_sealed(partition);
+                let since = Some(hint.since);
                 let keep = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since };
                 self.retry_if_overloaded(|| replica.store_value_hint(keep.clone())).await.map_err(local_store_error)?;
             }
@@ -673,10 +690,12 @@ impl Hints {
     ) -> Result<Vec<StoreId>, DeliveryError> {
         let replica = &self.inner.replica;
         let settings = snapshot.newest().settings(&id.bucket);
-        let (class, rules) =
-            (snapshot.newest().class_of(settings), settings.kind().merge_rules(self.inner.idempotency_window));
+        let class = snapshot.newest().class_of(settings);
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         if !layouts_owning(snapshot, place.partition, id, snapshot.me).is_empty() {
-            let (record, flush, cause) = (write.record.clone(), write.flush, MergeCause::Repair);
+            let record = write.record.clone();
+            let flush = write.flush;
+            let cause = MergeCause::Repair;
             let epoch = Epoch(write.epoch);
             let merge = MergeRequest { place: place.clone(), record, rules, class, flush, cause, epoch };
             self.retry_if_overloaded(|| replica.merge(merge.clone())).await.map_err(local_store_error)?;
@@ -723,7 +742,8 @@ impl Hints {
         to: StoreId,
         write: Write,
     ) -> Result<(), DeliveryError> {
-        let (layout_manager, flush) = (&self.inner.layout_manager, write.flush);
+        let layout_manager = &self.inner.layout_manager;
+        let flush = write.flush;
         let mut layouts = snapshot.live();
         layouts.reverse();
         let sent = bundles.send(Destination { to, layouts }, write);
@@ -847,7 +867,8 @@ async fn strand_rejected(replica: &Replica, id: ObjectId, hint: &Hint) -> Result
 /// Merges a value hint's record with this node's own copy.
 fn merge_records(kept: Bytes, own: Bytes, rules: &MergeRules) -> Result<Bytes, DeliveryError> {
     let damaged = |_| DeliveryError::Key("the hinted object is damaged on this node".to_owned());
-    let (mut object, own) = (decode_object(kept).map_err(damaged)?, decode_object(own).map_err(damaged)?);
+    let mut object = decode_object(kept).map_err(damaged)?;
+    let own = decode_object(own).map_err(damaged)?;
     object.merge(&own, rules);
     Ok(encode_object(&object))
 }

@@ -54,7 +54,8 @@ impl Pacer {
         match priority {
             Priority::High => Some(rest),
             Priority::Low => {
-                let (now, mut end) = (self.clock.now(), self.low_rests_end.lock());
+                let now = self.clock.now();
+                let mut end = self.low_rests_end.lock();
                 *end = now.max(*end) + rest;
                 Some(end.since(now))
             }
@@ -108,7 +109,8 @@ mod tests {
 
     /// Returns the number of steps that `workers` finish together in the time of 1,000 steps.
     async fn steps_done(priority: Priority, workers: usize, busy: bool) -> u32 {
-        let (env, steps) = (paused_env(), Cell::new(0));
+        let env = paused_env();
+        let steps = Cell::new(0);
         let pacer = Pacer::new(&env, move || busy);
         let work = async || {
             for _ in 0..1000 {
@@ -141,7 +143,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rests_have_a_limit_and_low_priority_does_not_delay_high() {
-        let (pacer, hour) = (Pacer::new(&paused_env(), || true), Duration::from_secs(3600));
+        let pacer = Pacer::new(&paused_env(), || true);
+        let hour = Duration::from_secs(3600);
         assert_eq!(pacer.charge(Priority::Low, hour), Some(Duration::from_secs(2)));
         assert_eq!(pacer.charge(Priority::High, hour), Some(Duration::from_millis(500)));
         assert!(pacer.rest(Priority::Low, Duration::ZERO).now_or_never().is_some(), "the step took no time");

@@ -69,8 +69,9 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) -> Result<
 
 impl Purger {
     async fn run(mut self) {
-        let (mut changes, mut again, mut signal) =
-            (self.layout_manager.changes(), RETRY_DELAY, self.worker.run_signal());
+        let mut changes = self.layout_manager.changes();
+        let mut again = RETRY_DELAY;
+        let mut signal = self.worker.run_signal();
         loop {
             self.worker.wait_if_paused().await;
             changes.mark_unchanged();
@@ -133,7 +134,8 @@ impl Purger {
         let due = self.pending_buckets(layout).await?;
         let left = &self.metrics.replica.purging;
         left.set(i64::try_from(due.len()).unwrap_or(i64::MAX));
-        let (_run, total) = ((!due.is_empty()).then(|| self.worker.begin()), due.len() as u64);
+        let _run = (!due.is_empty()).then(|| self.worker.begin());
+        let total = due.len() as u64;
         for (bucket, (generation, class)) in &due {
             // An old generation is cheaper to delete than to move.
             let earlier = self.done.get(bucket).map_or(layout.spec().default_bucket.generation, |done| done.0);

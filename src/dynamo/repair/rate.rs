@@ -25,7 +25,8 @@ pub(super) struct RateLimiter {
 impl RateLimiter {
     /// Creates a limiter that follows the worker's rate. A rate of 0 is unlimited.
     pub(super) fn new(env: &Env, worker: &Worker, burst: fn(u64) -> u64) -> Self {
-        let (clock, bucket) = (Arc::clone(&env.clock), Mutex::new((0, TokenBucket::new(0, 0, env.clock.now()))));
+        let clock = Arc::clone(&env.clock);
+        let bucket = Mutex::new((0, TokenBucket::new(0, 0, env.clock.now())));
         Self { clock, worker: worker.clone(), burst, bucket }
     }
 
@@ -46,7 +47,8 @@ impl RateLimiter {
     }
 
     fn take(&self, per_second: u64, burst: u64, some: u64) -> Result<u64, Duration> {
-        let (now, mut bucket) = (self.clock.now(), self.bucket.lock());
+        let now = self.clock.now();
+        let mut bucket = self.bucket.lock();
         if bucket.0 != per_second {
             *bucket = (per_second, TokenBucket::new(per_second, burst, now));
         }
@@ -65,7 +67,8 @@ mod tests {
         let worker = WorkerRegistry::new(&env).register("w", "Works.", Some(1));
         let rate = RateLimiter::new(&env, &worker, |rate| rate);
         rate.pace(1).await;
-        let (waits, rate_change) = (rate.pace(1_000_000), async { worker.set_rate(0) });
+        let waits = rate.pace(1_000_000);
+        let rate_change = async { worker.set_rate(0) };
         tokio::join!(waits, rate_change);
         assert_eq!(worker.rate(), Some(0), "with one a second it would wait for days");
     }

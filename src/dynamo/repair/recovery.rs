@@ -159,7 +159,8 @@ impl ResyncProgress {
     fn record_source(&mut self, partition: PartitionId, resync_token: u64, store: StoreId) {
         let (since, whole) = self.completed_sources.entry(partition).or_default();
         if *since != resync_token {
-            (*since, *whole) = (resync_token, BTreeSet::new());
+            *since = resync_token;
+            *whole = BTreeSet::new();
         }
         whole.insert(store);
     }
@@ -167,7 +168,8 @@ impl ResyncProgress {
 
 impl RecoveryWorker {
     async fn run(self) {
-        let (mut changes, mut signal) = (self.replica.health().watch(), self.worker.run_signal());
+        let mut changes = self.replica.health().watch();
+        let mut signal = self.worker.run_signal();
         let mut again = MIN_RETRY_DELAY;
         loop {
             self.worker.wait_if_paused().await;
@@ -199,7 +201,8 @@ impl RecoveryWorker {
     }
 
     async fn round(&self) {
-        let (unsynced, quarantined) = (self.replica.health().unsynced(), self.replica.health().quarantined());
+        let unsynced = self.replica.health().unsynced();
+        let quarantined = self.replica.health().quarantined();
         let total = (unsynced.len() + quarantined.len()) as u64;
         let mut tried = 0;
         let mut next = async || {
@@ -238,7 +241,8 @@ impl RecoveryWorker {
 
     /// Moves the partitions that need a degraded replica to the end, so that they do not delay the others.
     fn healthy_sources_first(&self, partitions: impl IntoIterator<Item = PartitionId>) -> Vec<PartitionId> {
-        let (up, mut partitions) = (self.peers.up(), partitions.into_iter().collect::<Vec<_>>());
+        let up = self.peers.up();
+        let mut partitions = partitions.into_iter().collect::<Vec<_>>();
         partitions.sort_by_cached_key(|partition| {
             self.other_replicas(*partition).into_iter().any(|store| up.rank(store) == Rank::Degraded)
         });
@@ -261,7 +265,7 @@ impl RecoveryWorker {
             let mut until = 0;
             loop {
                 let settle = RequestBody::Settle(BarrierRequest { partition: partition.0, until });
-                match self.peers.call(store, settle, version, RPC_TIMEOUT).await.map(|reply| reply.tell) {
+                match self.peers.call(store, settle, version, RPC_TIMEOUT).await.map(|reply| reply.into_body()) {
                     Ok(Some(ReplyBody::Settled(settled))) if settled.counting => until = settled.until,
                     Ok(Some(ReplyBody::Settled(_))) => return Ok(()),
                     Ok(Some(ReplyBody::Refused(refused))) => {
@@ -324,7 +328,8 @@ impl RecoveryWorker {
 
     async fn resync_partition(&self, partition: PartitionId) -> Result<(), RepairError> {
         let Some(resync_token) = self.replica.health().resync_token(partition) else { return Ok(()) };
-        let (live, others) = (self.live(), self.other_replicas(partition));
+        let live = self.live();
+        let others = self.other_replicas(partition);
         let missing: Vec<StoreId> = {
             let mut copied = self.copied();
             let incarnation = self.replica.identity().incarnation();
@@ -385,7 +390,12 @@ impl RecoveryWorker {
         let held = inventory.map(|(inventory, _)| inventory.encode()).unwrap_or_default();
         let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held };
         let version = self.newest()?.version();
-        match self.peers.call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT).await.map(|reply| reply.tell) {
+        match self
+            .peers
+            .call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT)
+            .await
+            .map(|reply| reply.into_body())
+        {
             Ok(Some(ReplyBody::Page(page))) => Ok(page),
             Ok(Some(ReplyBody::Refused(refused))) => Err(self.peer_error(from, RepairError::Refused(refused.detail))),
             Ok(_) => Err(self.peer_error(from, RepairError::UnexpectedReply)),
@@ -426,7 +436,7 @@ impl RecoveryWorker {
 
     async fn merge(&self, target: Target, record: Bytes, epoch: Epoch, cause: MergeCause) -> Result<(), ReplicaError> {
         let layout = self.newest().map_err(|error| ReplicaError::Malformed(error.to_string()))?;
-        merge_into(&self.replica, &layout, self.window, target, (record, epoch), cause).await
+        merge_into(&self.replica, &layout, self.window, target, record, epoch, cause).await
     }
 
     async fn recover_key(
@@ -436,8 +446,10 @@ impl RecoveryWorker {
         settled: &BTreeMap<StoreId, Result<(), RepairError>>,
     ) -> Result<(), RepairError> {
         let Some((id, generation)) = name_of(&stored) else { return Err(RepairError::MalformedKey) };
-        let (live, others) = (self.live(), self.other_replicas(partition));
-        let (complete, owners) = (self.established_replicas(partition, &id.bucket), self.owners(partition, &id.bucket));
+        let live = self.live();
+        let others = self.other_replicas(partition);
+        let complete = self.established_replicas(partition, &id.bucket);
+        let owners = self.owners(partition, &id.bucket);
         let accepts = self.done.accepts_loss(partition);
         if complete.is_empty() && !accepts {
             return Err(RepairError::NoOtherReplica(partition));
@@ -454,8 +466,10 @@ impl RecoveryWorker {
         };
         let layout = self.newest()?;
         let rules = layout.settings(&id.bucket).kind().merge_rules(self.window);
-        let (mut merged, mut old) = (Object::new(), Vec::new());
-        let (mut found, mut damaged) = (false, false);
+        let mut merged = Object::new();
+        let mut old = Vec::new();
+        let mut found = false;
+        let mut damaged = false;
         // A merged object has the lowest epoch of its inputs.
         let mut min = self.replica.epoch(partition);
         for (theirs, from) in copies.into_iter().zip(&others) {
@@ -471,7 +485,8 @@ impl RecoveryWorker {
                 _ if behind.contains(from) => damaged = true,
                 PeerCopy::Object(object, [epoch, _]) if epoch >= sealed => {
                     merged.merge(&object, &rules);
-                    (found, min) = (true, min.min(epoch));
+                    found = true;
+                    min = min.min(epoch);
                 }
                 PeerCopy::Object(object, [epoch, _]) => old.push((object, epoch)),
                 PeerCopy::Nothing([epoch, _]) if epoch >= sealed => min = min.min(epoch),
@@ -489,7 +504,8 @@ impl RecoveryWorker {
         for (object, epoch) in old {
             if !found || merged.clone().merge(&object, &rules).changed {
                 merged.merge(&object, &rules);
-                (found, min) = (found || object != Object::new(), min.min(epoch));
+                found = found || object != Object::new();
+                min = min.min(epoch);
             }
         }
         if min < sealed && !self.env.buggify.breaks(bugs::RECOVERY_SPANS_SEAL) {
@@ -516,9 +532,10 @@ impl RecoveryWorker {
     }
 
     async fn read_from_peer(&self, store: StoreId, target: Target) -> PeerCopy {
-        let read = Read { target, have: None, to_mend: true };
+        let read = Read::for_recovery(target, None);
         let version = self.newest().map_or(0, |layout| layout.version());
-        match self.peers.call(store, RequestBody::Read(read), version, RPC_TIMEOUT).await.map(|reply| reply.tell) {
+        match self.peers.call(store, RequestBody::Read(read), version, RPC_TIMEOUT).await.map(|reply| reply.into_body())
+        {
             Ok(Some(ReplyBody::Copy(copy))) => {
                 let epoch = [Epoch(copy.epoch), Epoch(copy.sealed)];
                 match (copy.held(), copy.record.map(decode_object)) {
@@ -539,7 +556,8 @@ pub(super) async fn merge_into(
     layout: &Layout,
     window: Duration,
     target: Target,
-    (record, epoch): (Bytes, Epoch),
+    record: Bytes,
+    epoch: Epoch,
     cause: MergeCause,
 ) -> Result<(), ReplicaError> {
     for request in merge_requests(layout, window, vec![PageEntry { target, record }], epoch, cause)? {
@@ -581,7 +599,8 @@ mod tests {
     #[test]
     fn data_loss_is_permitted_until_all_permits_are_dropped() {
         let recovery = Arc::new(RecoveryState::default());
-        let (first, second) = (recovery.accept_loss(PartitionId(3)), recovery.accept_loss(PartitionId(3)));
+        let first = recovery.accept_loss(PartitionId(3));
+        let second = recovery.accept_loss(PartitionId(3));
         assert!(!recovery.accepts_loss(PartitionId(4)));
         drop(first);
         assert!(recovery.accepts_loss(PartitionId(3)), "the second permit is still active");

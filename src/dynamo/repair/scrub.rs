@@ -188,7 +188,8 @@ impl Scrub {
 
     async fn run(self) {
         let Inner { env, worker, .. } = &*self.inner;
-        let (mut signal, mut retry) = (worker.run_signal(), false);
+        let mut signal = worker.run_signal();
+        let mut retry = false;
         match self.schedule_first_pass().await {
             Ok(()) => {}
             Err(ReplicaError::Stopping) => return,
@@ -235,7 +236,8 @@ impl Scrub {
     }
 
     fn time_until_next_pass(&self, now: Wall) -> Duration {
-        let (interval, own) = (self.inner.interval.get(), self.schedule_offset());
+        let interval = self.inner.interval.get();
+        let own = self.schedule_offset();
         let Report { began, ended, .. } = *self.lock();
         // A future time was written by a fast clock. Its real age is unknown, so treat it as overdue.
         let passed = |since: Wall| now.0.checked_sub(since.0).map_or(Duration::MAX, Duration::from_millis);
@@ -261,7 +263,8 @@ impl Scrub {
             // Persist the start, so that a restart resumes this pass.
             self.save_checkpoint().await?;
         }
-        let (q, mut remembered) = (layout.grid().q(), env.clock.now());
+        let q = layout.grid().q();
+        let mut remembered = env.clock.now();
         for partition in (first..q).map(PartitionId) {
             worker.progress(u64::from(partition.0), u64::from(q));
             if self.scrub(partition).await? {
@@ -287,7 +290,8 @@ impl Scrub {
         self.scrub_secondary_indexes().await?;
         {
             let mut report = self.lock();
-            (report.ended, report.next) = (Some(env.clock.wall()), 0);
+            report.ended = Some(env.clock.wall());
+            report.next = 0;
         }
         self.save_checkpoint().await?;
         metrics.scrub.passes.inc();
@@ -339,7 +343,10 @@ impl Scrub {
     /// Scrubs a partition. Returns whether it has a range in which even the keys are unreadable.
     async fn scrub(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
         let Inner { env, replica, metrics, worker, rate, .. } = &*self.inner;
-        let (mut sums, mut unknown, mut after, mut gap) = (Leaves::new(), BTreeSet::new(), Bytes::new(), false);
+        let mut sums = Leaves::new();
+        let mut unknown = BTreeSet::new();
+        let mut after = Bytes::new();
+        let mut gap = false;
         loop {
             worker.wait_if_paused().await;
             let began = env.clock.now();

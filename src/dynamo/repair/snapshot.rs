@@ -144,7 +144,8 @@ impl Snapshots {
     ) -> Result<Manifest, String> {
         let mut attendance = Attendance::new(required);
         let began = date::rfc3339(self.env.clock.wall());
-        let (until, mut tries) = (self.env.clock.now() + START_TIMEOUT, 0);
+        let until = self.env.clock.now() + START_TIMEOUT;
+        let mut tries = 0;
         let made = loop {
             let before = self.layout_manager.newest();
             // A snapshot that a purge has overtaken must fail, because it lacks the data that it was meant to keep.
@@ -324,7 +325,8 @@ impl Snapshots {
         let mut drive = SnapshotDriver::new(members.iter().map(|member| member.store).collect());
         let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
             Default::default();
-        let (mut poll_interval, began) = (MIN_POLL_INTERVAL, self.env.clock.now());
+        let mut poll_interval = MIN_POLL_INTERVAL;
+        let began = self.env.clock.now();
         // The members that were still busy after `MAX_PAUSE`, if they were a minority.
         let mut slowest = Vec::new();
         let mut last_poll = began;
@@ -378,7 +380,8 @@ impl Snapshots {
                         // Record each member once. The step may advance within this loop, which refills `waits`.
                         let first = drive.step() == Some(step) && drive.pending_stores().contains(&member.store);
                         if step == SnapshotStep::Weigh && first && recorded.member_by_store(member.store).is_some() {
-                            let (name, store) = (member.name.clone(), member.store.to_string());
+                            let name = member.name.clone();
+                            let store = member.store.to_string();
                             manifest.members.push(MemberCopy { name, store, bytes, new_bytes });
                             manifest.members.sort_by(|one, other| one.name.cmp(&other.name));
                         }
@@ -477,7 +480,7 @@ impl Snapshots {
         }
         let reply =
             self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;
-        match reply.tell {
+        match reply.into_body() {
             Some(ReplyBody::Snapshot(response)) => Ok(response),
             Some(ReplyBody::Refused(refused)) => Err(RequestError::Refused(refused.detail)),
             _ => Err(RequestError::UnexpectedReply),

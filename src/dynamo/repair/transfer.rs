@@ -130,7 +130,9 @@ impl Transfers {
 
     async fn run(self) {
         let Inner { env, layout_manager, worker, .. } = &*self.inner;
-        let (mut changes, mut signal, mut run) = (layout_manager.changes(), worker.run_signal(), None);
+        let mut changes = layout_manager.changes();
+        let mut signal = worker.run_signal();
+        let mut run = None;
         loop {
             layout_manager.transfer_activity().hold_back(worker.wait_if_paused()).await;
             changes.mark_unchanged();
@@ -162,7 +164,8 @@ impl Transfers {
     async fn round(&self) -> Option<Duration> {
         let Inner { layout_manager, metrics, env, .. } = &*self.inner;
         let snapshot = layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
-        let (view, layout) = (snapshot.view(), snapshot.newest().version());
+        let view = snapshot.view();
+        let layout = snapshot.newest().version();
         let mut gains = view.pending_transfers(&snapshot.merged);
         metrics.layout.gains_left.set(i64::try_from(gains.len()).unwrap_or(i64::MAX));
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
@@ -346,7 +349,7 @@ impl Transfers {
             let page = match peers
                 .call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT)
                 .await
-                .map(|reply| reply.tell)
+                .map(|reply| reply.into_body())
             {
                 Ok(Some(ReplyBody::Page(page))) => page,
                 Ok(Some(ReplyBody::Refused(refused))) => return Err(failed(refused.detail)),
@@ -426,7 +429,8 @@ impl Transfers {
                 replica.import_gc_state(partition, transfer).await.map_err(|error| failed(error.to_string()))?;
             }
         }
-        let (objects, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.record.len() as u64).sum());
+        let objects = entries.len() as u64;
+        let bytes = entries.iter().map(|entry| entry.record.len() as u64).sum();
         let pages = self.load(loader, entries, Epoch(epoch), next.is_none()).await.map_err(|error| match error {
             ReplicaError::NoRoom => TransferError::NoRoom,
             other => failed(other.to_string()),

@@ -54,8 +54,11 @@ impl WorkerRegistry {
     /// Registers a worker with a one-sentence description and, if it supports one, a rate limit in bytes per second (0
     /// is unlimited).
     pub(super) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
-        let (clock, orders, log) = (Arc::clone(&self.clock), watch::Sender::default(), Mutex::default());
-        let (rate, pacer) = (rate.map(Setting::from), Arc::clone(&self.pacer));
+        let clock = Arc::clone(&self.clock);
+        let orders = watch::Sender::default();
+        let log = Mutex::default();
+        let rate = rate.map(Setting::from);
+        let pacer = Arc::clone(&self.pacer);
         let inner = Inner { name, description: about, rate, clock, pacer, control: orders, log };
         let worker = Worker { inner: Arc::new(inner) };
         self.workers.lock().push(worker.clone());
@@ -318,8 +321,10 @@ mod tests {
 
     #[tokio::test]
     async fn trigger_ends_sleep_and_is_deferred_while_paused() {
-        let (worker, long) = (worker(), Duration::from_secs(3600));
-        let (mut signal, mut other) = (worker.run_signal(), worker.run_signal());
+        let worker = worker();
+        let long = Duration::from_secs(3600);
+        let mut signal = worker.run_signal();
+        let mut other = worker.run_signal();
         assert!(worker.wait_for_next_run(&mut signal, long).now_or_never().is_none(), "not triggered yet");
         worker.run();
         worker.run();

@@ -132,7 +132,8 @@ impl ChangeLogs {
             return Appended::default();
         }
         let logged = changed.filter_map(|stored| {
-            let (log, (generation, key)) = (active.get(bucket_name_of(stored)?)?, generation_and_key_of(stored)?);
+            let log = active.get(bucket_name_of(stored)?)?;
+            let (generation, key) = generation_and_key_of(stored)?;
             (generation == log.feed.generation).then_some((log, key))
         });
         let mut logged: Vec<_> = logged.collect();
@@ -154,7 +155,8 @@ impl ChangeLogs {
     ) -> (Arc<ChangeLog>, u64) {
         let mut state = log.state.lock();
         let last = state.pending.back().map_or(state.head, |record| record.end);
-        let (time, layout) = (last.time.max(now.0), self.layout.load(Ordering::Acquire));
+        let time = last.time.max(now.0);
+        let layout = self.layout.load(Ordering::Acquire);
         let end = LogPosition { offset: last.offset + Record::size_of(keys.clone()), time };
         state.pending.push_back(PendingRecord { end, layout, is_committed: false });
         drop(state);
@@ -216,7 +218,8 @@ impl Replica {
 
     /// Records that the other owners of a gained partition have collected tombstones, which no log here has.
     pub(super) async fn record_missed_gc(&self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
-        let (logs, layout) = (&self.inner.change_logs, sealed.layout());
+        let logs = &self.inner.change_logs;
+        let layout = sealed.layout();
         let recorded = logs.missed_gc.lock().get(&partition).copied().unwrap_or(0);
         // A round that this store sealed too may have covered a bucket that it did not own then.
         let took_part =
@@ -237,7 +240,9 @@ impl Replica {
             return Ok(());
         }
         self.run(partition, |shard| {
-            let (logs, now, mut batch) = (&shard.change_logs, shard.env.clock.wall(), Batch::new());
+            let logs = &shard.change_logs;
+            let now = shard.env.clock.wall();
+            let mut batch = Batch::new();
             let empty_key = std::iter::once(&[][..]);
             let active = logs.active.load();
             let records = active.values().map(|log| logs.add_record(log, empty_key.clone(), now, &mut batch));

@@ -311,7 +311,8 @@ mod tests {
     #[test]
     fn repair_may_use_half_the_reserve_and_recovery_all_of_it() {
         let tracker = DiskSpaceTracker::new(Reserve::Bytes(100));
-        let (local, incoming) = (Object::new(), one_value());
+        let local = Object::new();
+        let incoming = one_value();
         let admitted = |free| {
             tracker.record_measurement(Some(Space { free, total: 1000 }));
             [MergeCause::Written, MergeCause::Repair, MergeCause::Mend]

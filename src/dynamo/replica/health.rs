@@ -59,7 +59,8 @@ struct HealthProblems {
 impl Health {
     /// Loads the unsynced flags and measures free disk space.
     pub(super) fn open(storage: &dyn Storage, reserve: Reserve) -> Result<Self, StorageError> {
-        let (mut unsynced, mut forgetful) = (BTreeMap::new(), BTreeSet::new());
+        let mut unsynced = BTreeMap::new();
+        let mut forgetful = BTreeSet::new();
         for entry in meta_keys::scan(storage, meta_keys::UNSYNCED) {
             let (key, value) = entry?;
             if let Ok(partition) = key[meta_keys::UNSYNCED.len()..].try_into() {
@@ -72,7 +73,9 @@ impl Health {
         }
         let count = AtomicUsize::new(unsynced.len());
         let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
-        let (marking, read_only, changes) = (Mutex::new(()), AtomicBool::new(false), watch::channel(0).0);
+        let marking = Mutex::new(());
+        let read_only = AtomicBool::new(false);
+        let changes = watch::channel(0).0;
         let tracker = DiskSpaceTracker::open(storage, reserve);
         Ok(Self { problems, count, marking, read_only, space_waiters: Arc::default(), disk_space: tracker, changes })
     }

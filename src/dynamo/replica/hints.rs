@@ -210,7 +210,8 @@ impl Shard {
 
     fn add_reference_hint(&self, work: &mut HintWork, target: StoreId, stored: &Bytes, revision: Digest, since: Wall) {
         let left = Hint { owed: false, revision, since, kept: None, refers: true };
-        let (grows, bytes) = (work.added_bytes, hint_size(stored, &left));
+        let grows = work.added_bytes;
+        let bytes = hint_size(stored, &left);
         let Ok(slot) = self.slot(work, target, stored) else {
             self.metrics.hints.dropped(HintDropReason::Unreadable).inc();
             return self.mark_for_dropped_hint(work, stored);

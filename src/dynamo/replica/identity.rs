@@ -181,7 +181,8 @@ impl Identity {
             meta(meta_keys::GENERATION)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
         let last_boot =
             meta(meta_keys::BOOT_ID)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let (generation, boot) = (last_generation + 1, env.entropy.u64());
+        let generation = last_generation + 1;
+        let boot = env.entropy.u64();
         let incarnation =
             meta(meta_keys::INCARNATION)?.map(|b| fixed_bytes(&b).map(u128::from_be_bytes)).transpose()?;
         let leased =

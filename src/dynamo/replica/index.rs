@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn index_entry_tells_the_expiry_of_a_lone_value_outside_its_tick() {
-        let (digest, start) = (Digest([7; 16]), FIRST_TICK.0 + 1000 * TICK_MS);
+        let digest = Digest([7; 16]);
+        let start = FIRST_TICK.0 + 1000 * TICK_MS;
         let lone = object(&[(Some("a"), Some(start + 1))]);
         let entry = index_entry(&digest, &lone);
         let times = [start - 1, start, start + TICK_MS - 1, start + TICK_MS];

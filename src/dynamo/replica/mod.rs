@@ -237,7 +237,8 @@ impl Replica {
         let observers = observer::Observers::default();
         let next_keys = Arc::new(list::NextKeys::new(options.partitions));
         let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
-        let (mut queues, mut shard_activity) = (Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut shard_activity = Vec::new();
         let mut key_facts = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
@@ -398,7 +399,8 @@ impl Replica {
     /// Queues a client's write at the shard of its partition.
     pub(crate) fn queue_write(&self, write: LocalWrite) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
-        let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
+        let (early, early_answer) = oneshot::channel();
+        let (done, done_answer) = oneshot::channel();
         let span = self.commit_span(write.request.flush);
         let claim = Claim::default();
         let partition = write.request.place.partition;

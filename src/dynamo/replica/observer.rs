@@ -45,7 +45,8 @@ impl Observers {
 
     /// Returns the reports to send once `objects` are committed.
     pub(super) fn reports<'a>(&self, objects: impl Iterator<Item = (&'a Bytes, &'a Object)>) -> Reports {
-        let (observers, mut reports) = (self.0.load(), Reports::default());
+        let observers = self.0.load();
+        let mut reports = Reports::default();
         for (stored, object) in objects {
             let Some(bucket) = bucket_name_of(stored) else { continue };
             for observer in observers.iter().filter(|observer| observer.observes(bucket)) {

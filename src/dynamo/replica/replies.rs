@@ -49,7 +49,8 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let sender = runtime.block_on(async { ReplySender::through_runtime() });
         drop(runtime);
-        let ((first, mut first_reply), (second, mut second_reply)) = (oneshot::channel(), oneshot::channel());
+        let (first, mut first_reply) = oneshot::channel();
+        let (second, mut second_reply) = oneshot::channel();
         sender.send(vec![(first, 1), (second, 2)]);
         assert_eq!((first_reply.try_recv(), second_reply.try_recv()), (Ok(1), Ok(2)));
     }

@@ -83,7 +83,8 @@ pub(super) fn run_on_thread(
             }
         }
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
-        let (health, identity) = (Arc::clone(&shard.health), Arc::clone(&shard.identity));
+        let health = Arc::clone(&shard.health);
+        let identity = Arc::clone(&shard.identity);
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
             let _running = activity.begin();

@@ -304,11 +304,14 @@ impl Shard {
     pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
         let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
         let mut waiting = Vec::new();
-        let (mut versioned, mut added) = (Vec::new(), Vec::new());
+        let mut versioned = Vec::new();
+        let mut added = Vec::new();
         let mut mended = Vec::new();
         let mut hints = HintWork::default();
         // A batch with only reference hints needs no flush.
-        let (mut data, mut flush, mut always_flushes) = (false, false, false);
+        let mut data = false;
+        let mut flush = false;
+        let mut always_flushes = false;
         let mut await_commit = |waiter: Waiter, has_data: bool, needs_flush: bool| {
             data |= has_data;
             flush |= needs_flush;
@@ -641,7 +644,9 @@ impl Shard {
         let merged = entry.object.merge(&incoming, &request.rules);
         self.count_dot_collisions(place.partition, &merged);
         if is_recovery && entry.object.is_empty() {
-            let (partition, class, leaf) = (place.partition, request.class, place.leaf);
+            let partition = place.partition;
+            let class = request.class;
+            let leaf = place.leaf;
             entry.dirty = Some(Dirty { record: None, partition, class, leaf });
         } else if merged.changed || (is_recovery && entry.dirty.is_none()) {
             let record =
@@ -730,7 +735,8 @@ impl Loaded {
     pub(super) fn put(&mut self, object: Object, place: &Place, class: u16) -> usize {
         self.object = object;
         if self.object.is_empty() {
-            let (partition, leaf) = (place.partition, place.leaf);
+            let partition = place.partition;
+            let leaf = place.leaf;
             self.dirty = Some(Dirty { record: None, partition, class, leaf });
             0
         } else {

@@ -144,7 +144,8 @@ impl TestReplica {
     async fn merge(&self, key: &str, object: &Object, cause: MergeCause) -> Result<bool, ReplicaError> {
         let rules = MergeRules::default();
         let record = encode_object(object);
-        let (place, epoch) = (place(key), Epoch::FIRST);
+        let place = place(key);
+        let epoch = Epoch::FIRST;
         self.replica.merge(MergeRequest { place, record, rules, class: 3, flush: false, cause, epoch }).await
     }
 }
@@ -169,7 +170,9 @@ async fn clean_restart_keeps_incarnation_only_if_a_peer_confirms_the_last_run() 
     let first = start_replica(&disk);
     first.put("k", "v").await;
     let identity = first.replica.identity();
-    let (generation, boot, incarnation) = (identity.generation(), identity.boot(), identity.incarnation());
+    let generation = identity.generation();
+    let boot = identity.boot();
+    let incarnation = identity.incarnation();
     let memory = PeerRunRecord { latest: Some((generation, boot)), alive: false };
     first.replica.shutdown(true).await.unwrap();
     drop(first);
@@ -460,7 +463,8 @@ async fn context_with_an_unknown_own_dot_proves_a_rollback() {
 fn unseen_write_by_same_actor(last: &VersionedWrite) -> Object {
     let payload = Payload { value: Some("other".into()), ..Payload::default() };
     let write = Write { payload, supersedes: Supersedes::Seen, request: None };
-    let (actor, stamp) = (last.dot.actor, last.dot.stamp.next());
+    let actor = last.dot.actor;
+    let stamp = last.dot.stamp.next();
     crate::protocol::causality::write(&last.object, write, actor, stamp, Default::default(), &MergeRules::default())
         .object
 }
@@ -523,7 +527,8 @@ async fn retry_after_the_idempotency_window_is_a_new_write() {
     for (key, seconds, replayed) in [("within", 540, true), ("after", 660, false)] {
         let mut request = node.request(key, "v");
         request.write.request = Some((RequestId([1; 16]), Fingerprint([1; 16])));
-        let (write, rules) = (request.write.clone(), request.rules);
+        let write = request.write.clone();
+        let rules = request.rules;
         let past = Stamp::at(Wall(node.env.clock.wall().0 - seconds * 1000));
         let first = crate::protocol::causality::write(&Object::new(), write, ActorId(7), past, Stamp(0), &rules);
         node.merge(key, &first.object, MergeCause::Written).await.unwrap();
@@ -594,7 +599,9 @@ async fn paging_covers_a_partition_and_reports_unreadable_keys() {
     let partition = place("k0").partition;
     let wanted: Vec<&String> = keys.iter().filter(|key| place(key).partition == partition).collect();
     assert!(disk.damage(Keyspace::Objects, &place(wanted[1]).stored));
-    let (mut after, mut found, mut unreadable) = (Bytes::new(), 0, 0);
+    let mut after = Bytes::new();
+    let mut found = 0;
+    let mut unreadable = 0;
     loop {
         let page = node.replica.page(partition, after, 100, Inventory::default()).await.unwrap();
         found += page.entries.len();
@@ -638,8 +645,10 @@ async fn stored_merkle_leaves_match_the_records() {
 
 #[tokio::test]
 async fn page_omits_exactly_the_objects_in_the_inventory() {
-    let (disk, other) = (disk(), disk());
-    let (source, recipient) = (start_replica(&disk), start_replica(&other));
+    let other = disk();
+    let disk = disk();
+    let source = start_replica(&disk);
+    let recipient = start_replica(&other);
     for n in 0..60 {
         source.put(&format!("k{n}"), "v").await;
     }
@@ -649,12 +658,14 @@ async fn page_omits_exactly_the_objects_in_the_inventory() {
         let all = source.replica.page(partition, Bytes::new(), 1 << 20, Inventory::default()).await.unwrap();
         assert_eq!(all.next, None);
         // The receiver has every second object, and half of those then change at the source.
-        let (mut local, mut changed) = (BTreeSet::new(), BTreeSet::new());
+        let mut local = BTreeSet::new();
+        let mut changed = BTreeSet::new();
         for (n, (stored, record)) in all.entries.iter().enumerate().filter(|(n, _)| n % 2 == 0) {
             let (id, generation) = name_of(stored).unwrap();
             let place = Place::of(grid, &id, generation);
             let rules = MergeRules { last_write_wins: false, idempotency_window: Duration::from_secs(60) };
-            let (record, cause) = (record.clone(), MergeCause::Repair);
+            let record = record.clone();
+            let cause = MergeCause::Repair;
             let request = MergeRequest { place, record, rules, class: 3, flush: false, cause, epoch: Epoch::FIRST };
             recipient.replica.merge(request).await.unwrap();
             local.insert(stored.clone());
@@ -692,7 +703,8 @@ async fn key_index_confirms_only_current_readable_records_without_expiry() {
     let node = start_replica(&disk());
     let value = "v".repeat(10_000);
     let read = |key, digest| node.replica.read_unless_digest(place(key), digest);
-    let (old, new) = (node.put("k", &value).await, node.put("k", &value).await);
+    let old = node.put("k", &value).await;
+    let new = node.put("k", &value).await;
     assert_eq!(read("k", new.digest).await, Ok(DigestRead::Matches));
     assert_eq!(read("k", old.digest).await, Ok(DigestRead::Loaded(Some(new.record))));
     assert_eq!(read("absent", new.digest).await, Ok(DigestRead::Loaded(None)));

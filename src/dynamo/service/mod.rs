@@ -92,7 +92,7 @@ impl DataService {
             Some(RequestBody::Writes(several)) => {
                 // Run concurrently so that the storage threads can batch them.
                 let each = several.writes.into_iter().map(|write| self.serve_write(snapshot, named, write));
-                let each = join_all(each).await.into_iter().map(|reply| WriteOutcome::of(reply.tell)).collect();
+                let each = join_all(each).await.into_iter().map(|reply| WriteOutcome::of(reply.into_body())).collect();
                 Reply::new(ReplyBody::WrittenEach(WriteBatchReply { each }))
             }
             Some(RequestBody::Keep(keep)) => self.serve_store_hint(snapshot, named, keep).await,

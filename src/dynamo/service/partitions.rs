@@ -23,7 +23,8 @@ const MAX_DIGESTS_PER_PAGE: u32 = 10_000;
 impl DataService {
     /// Waits for this node's open quorums on a partition, so that a replica that took part in them can start recovery.
     pub(super) async fn serve_quorum_barrier(&self, settle: BarrierRequest, budget: Duration) -> Reply {
-        let (env, in_flight) = (&self.node().env, self.node().layout_manager.in_flight());
+        let env = &self.node().env;
+        let in_flight = self.node().layout_manager.in_flight();
         let partition = PartitionId(settle.partition);
         let until = if settle.until == 0 { in_flight.latest_sequence(partition) } else { settle.until };
         // Leave time for the reply to reach the caller.
@@ -43,7 +44,8 @@ impl DataService {
         if fetch.partition >= snapshot.newest().grid().q() {
             return malformed("the request names a partition that does not exist");
         }
-        let (partition, replica) = (PartitionId(fetch.partition), &self.node().replica);
+        let partition = PartitionId(fetch.partition);
+        let replica = &self.node().replica;
         // Take the epoch and GC state before reading the page, so that a concurrent seal causes the page to be
         // rejected.
         let epoch = replica.epoch(partition).0;

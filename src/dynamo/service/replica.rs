@@ -20,6 +20,7 @@ use crate::protocol::types::{Digest, StoreId};
 
 impl DataService {
     pub(super) async fn serve_read(&self, snapshot: &LayoutSnapshot, named: RequestLayouts<'_>, read: Read) -> Reply {
+        let is_for_recovery = read.is_for_recovery();
         let found = match self.coordinator.resolve_target(snapshot.newest(), read.target) {
             Ok(found) => found,
             Err(refused) => return refusal_reply(refused),
@@ -32,9 +33,9 @@ impl DataService {
             .as_deref()
             .and_then(Digest::from_slice)
             .filter(|_| !self.node().env.buggify.at(rare_paths::IGNORE_MATCHING_DIGEST));
-        let found = if read.to_mend && named.newest < snapshot.newest().version() {
+        let found = if is_for_recovery && named.newest < snapshot.newest().version() {
             return self.coordinator.layout_refusal_reply(snapshot.view().reject_outdated());
-        } else if read.to_mend {
+        } else if is_for_recovery {
             // Recovery reads do not count towards a quorum, so any local copy is useful.
             self.node().replica.read_for_recovery(found.place).await.map(DigestRead::Loaded)
         } else {
@@ -113,7 +114,9 @@ impl DataService {
             Err(refusal) => return self.coordinator.layout_refusal_reply(refusal),
         };
         let StoreHintRequest { record, epoch, sealed, flush, .. } = keep;
-        let (place, rules, sealed) = (found.place, found.rules, Epoch(sealed));
+        let place = found.place;
+        let rules = found.rules;
+        let sealed = Epoch(sealed);
         let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
         match self.node().replica.store_value_hint(request).await {
             Ok(flushed) => acknowledge(self, snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,

@@ -34,7 +34,8 @@ impl Proposer {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
         let found = self.coordinator().resolve_target(snapshot.newest(), target)?;
-        let (partition, bucket) = (found.place.partition, &found.id.bucket);
+        let partition = found.place.partition;
+        let bucket = &found.id.bucket;
         let named = |counted| RequestLayouts { sender, newest, counted };
         let mut layouts = snapshot
             .validate_write(named(&layouts), partition, bucket)

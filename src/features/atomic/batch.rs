@@ -144,7 +144,8 @@ impl<'a> Batch<'a> {
     }
 
     async fn round(&mut self) -> Result<Chosen, RoundError> {
-        let (proposer, in_flight) = (self.proposer, self.proposer.inner.layout_manager.in_flight());
+        let proposer = self.proposer;
+        let in_flight = self.proposer.inner.layout_manager.in_flight();
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = in_flight.take();
         let trace = self.operations.iter().find_map(|queued| queued.plan.trace);
@@ -266,12 +267,11 @@ impl<'a> Batch<'a> {
             now: time.estimate(),
             is_time_known: time.known().is_some(),
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
-            version_floor: match is_restored(located.snapshot.newest().cluster()) {
-                true => {
-                    let generation = located.snapshot.newest().settings(&self.id.bucket).generation_count();
-                    Version::floor_after_restore(ballot, generation, inner.replica.max_clock_drift())
-                }
-                false => 0,
+            version_floor: if is_restored(located.snapshot.newest().cluster()) {
+                let generation = located.snapshot.newest().settings(&self.id.bucket).generation_count();
+                Version::floor_after_restore(ballot, generation, inner.replica.max_clock_drift())
+            } else {
+                0
             },
             idempotency_window: inner.coordinator.idempotency_window(),
             keeps_expired: self.id.bucket.parent().is_some(),
@@ -280,7 +280,8 @@ impl<'a> Batch<'a> {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
-        let (mut loader, now) = (PageLoader::new(self.proposer), inner.env.clock.now());
+        let mut loader = PageLoader::new(self.proposer);
+        let now = inner.env.clock.now();
         let load_until = now + PAGE_LOAD_TIME.min(time_left(self.deadline, now) / 2);
         let executed = loop {
             let state = Register::of(adopted).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
@@ -354,7 +355,8 @@ impl<'a> Batch<'a> {
             added.map_err(|error| self.proposer.coordinator().client_error(&error))?.ok_or_else(preempted)?;
         let explain = self.operations.iter().any(|queued| queued.plan.explain);
         let (recorder, _) = self.proposer.coordinator().recorder(explain, self.began);
-        let (inner, is_locked) = (&self.proposer.inner, write.object.is_locked());
+        let inner = &self.proposer.inner;
+        let is_locked = write.object.is_locked();
         inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
         let is_bundled = self.operations.iter().any(|queued| phase_of(&queued.plan).is_some());
         let candidate =
@@ -376,8 +378,10 @@ impl<'a> Batch<'a> {
                 let Counted { answered, needed, n, layout, .. } = votes.counted();
                 let detail = format!("only {answered} of {needed} required replicas voted");
                 let mut error = Error::refused(ErrorCode::WriteTimeout, detail);
-                (error.required, error.answered, error.n, error.layout) =
-                    (Some(needed), Some(answered), Some(n), Some(layout));
+                error.required = Some(needed);
+                error.answered = Some(answered);
+                error.n = Some(n);
+                error.layout = Some(layout);
                 located.report_replicas(&mut error, votes.states().into_iter());
                 error.explain = votes.explain().map(Box::new);
                 Err(RoundError::Retry(error))

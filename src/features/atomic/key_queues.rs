@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn key_becomes_idle_after_its_last_batch_or_a_panic() {
-        let (queues, id) = (KeyQueues::default(), ObjectId::new(Bucket::new("b").unwrap(), Key::new("k").unwrap()));
+        let queues = KeyQueues::default();
+        let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("k").unwrap());
         let push = |operation: u8| queues.push(&id, operation, |queued| *queued == 0);
         let pairs = |queue: &mut VecDeque<u8>| queue.front().map(|_| queue.len().min(2));
         assert_eq!([0, 1, 2, 3].map(push), [true, false, false, false]);

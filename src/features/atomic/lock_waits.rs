@@ -65,8 +65,10 @@ pub(super) struct LockWait {
 impl LockWait {
     /// Waits for the release. Returns `true` if the operation was taken back instead.
     pub(super) async fn gives_up(&mut self, proposer: &Proposer, id: &ObjectId, deadline: Mono) -> bool {
-        let (inner, holder) = (&proposer.inner, self.lock.attempt.slot.store);
-        let (env, now) = (&inner.env, inner.env.clock.now());
+        let inner = &proposer.inner;
+        let holder = self.lock.attempt.slot.store;
+        let env = &inner.env;
+        let now = inner.env.clock.now();
         // The reply must reach the node that received the request in time.
         let until = now + self.lock.patience_left(env.clock.wall()).min(time_left(deadline, now) / 4 * 3);
         while env.clock.now() < until && (holder == inner.me || inner.peers.up().is_up(holder)) {
@@ -86,11 +88,13 @@ pub(super) fn reply(proposer: &Proposer, id: &ObjectId, mut queued: Queued, resu
     let Some(&lock) = result.applied.blocker().filter(|lock| !queued.plan.operation.outranks(lock)) else {
         return drop(queued.reply.send(Progress::Done(Ok(result))));
     };
-    let ((reply, replied), (is_waiting, woken)) = (oneshot::channel(), oneshot::channel());
+    let (reply, replied) = oneshot::channel();
+    let (is_waiting, woken) = oneshot::channel();
     proposer.inner.metrics.transactions.waits.inc();
     queued.claimed = Claim::default();
     let wait = LockWait { blocked: result, replied, claimed: queued.claimed.clone(), lock, woken };
-    let (caller, parked) = (std::mem::replace(&mut queued.reply, reply), &proposer.inner.queues.parked);
+    let caller = std::mem::replace(&mut queued.reply, reply);
+    let parked = &proposer.inner.queues.parked;
     parked.keys().entry(id.clone()).or_default().push(ParkedOperation { queued, is_waiting });
     if caller.send(Progress::Parked(Box::new(wait))).is_err() {
         parked.prune(id);

@@ -55,7 +55,8 @@ impl<'a> PageLoader<'a> {
         deadline: Mono,
     ) -> BoxFuture<'b, Result<Vec<PageRef>, Error>> {
         Box::pin(async move {
-            let (inner, missing) = (&self.proposer.inner, self.pages.take_missing());
+            let inner = &self.proposer.inner;
+            let missing = self.pages.take_missing();
             if self.pages.is_exhausted() {
                 return Err(TooLarge::Pages.into());
             }
@@ -67,8 +68,8 @@ impl<'a> PageLoader<'a> {
                 self.large = Some(permit.ok().and_then(Result::ok).ok_or_else(busy)?);
             }
             let loads: Vec<_> = missing.into_iter().map(|wanted| self.load_page(bucket, wanted, deadline)).collect();
-            let (mut loads, mut outdated) =
-                (futures_util::stream::iter(loads).buffer_unordered(LOADS_IN_FLIGHT), Vec::new());
+            let mut loads = futures_util::stream::iter(loads).buffer_unordered(LOADS_IN_FLIGHT);
+            let mut outdated = Vec::new();
             while let Some(loaded) = loads.next().await {
                 outdated.extend(loaded?);
             }
@@ -106,7 +107,8 @@ impl<'a> PageLoader<'a> {
 
     /// Returns this node's copy, unless its disk is slow.
     async fn read_local(&self, id: &ObjectId, deadline: Mono) -> Option<Entry> {
-        let (inner, located) = (&self.proposer.inner, self.proposer.coordinator().locate(id).ok()?);
+        let inner = &self.proposer.inner;
+        let located = self.proposer.coordinator().locate(id).ok()?;
         if !self.proposer.coordinator().is_synced_owner(&located)
             || inner.peers.up().rank(inner.me) != crate::dynamo::peers::Rank::Healthy
         {
@@ -118,7 +120,8 @@ impl<'a> PageLoader<'a> {
     }
 
     async fn read(&self, id: &ObjectId, action: Action, deadline: Mono) -> Result<Applied, Error> {
-        let (operation, timeout) = (Operation::new(action), time_left(deadline, self.proposer.inner.env.clock.now()));
+        let operation = Operation::new(action);
+        let timeout = time_left(deadline, self.proposer.inner.env.clock.now());
         let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace: None };
         // The request that needs the page is admitted already.
         Ok(self.proposer.apply_admitted(id, &plan, deadline).await?.applied)

@@ -75,11 +75,13 @@ impl Proposer {
         min_ballot: Stamp,
         deadline: Mono,
     ) -> Result<AtomicResult, Error> {
-        let (env, id) = (&self.inner.env, &located.id);
+        let env = &self.inner.env;
+        let id = &located.id;
         // A proposer in any region can serve a majority.
         let withdrawal = Withdrawal { coordinator: self.coordinator(), located, level: Level::Quorum };
         withdrawal.check()?;
-        let ((reply, mut replied), mut claimed) = (oneshot::channel(), Claim::default());
+        let (reply, mut replied) = oneshot::channel();
+        let mut claimed = Claim::default();
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
         let queued = Queued {
             plan,
@@ -91,7 +93,8 @@ impl Proposer {
             context: RequestContext::current(),
         };
         if self.inner.queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
-            let (this, id) = (self.clone(), id.clone());
+            let this = self.clone();
+            let id = id.clone();
             env.tasks.spawn(async move {
                 let queues = &this.inner.queues;
                 for operations in queues.ready.batches(&id, |queue| queues.select_batch(&id, queue)) {
@@ -116,7 +119,8 @@ impl Proposer {
             if wait.gives_up(self, id, deadline).await {
                 return Ok(wait.blocked);
             }
-            (replied, claimed) = (wait.replied, wait.claimed);
+            replied = wait.replied;
+            claimed = wait.claimed;
         };
         if claimed.take() {
             return Err(Error::refused(code, format!("{cause}; nothing was written")));

@@ -26,7 +26,8 @@ impl Proposer {
         plan: &AtomicPlan,
         deadline: Mono,
     ) -> Result<AtomicResult, Stamp> {
-        let (env, any_ballot) = (&self.inner.env, Stamp::default());
+        let env = &self.inner.env;
+        let any_ballot = Stamp::default();
         let located = self.locate_register(id, plan.trace).map_err(|_| any_ballot)?;
         // A hung disk would keep a transaction's read for most of its time.
         let is_peek = plan.operation.step().is_some();
@@ -71,7 +72,8 @@ impl Proposer {
         if (divergent || located.route.live.len() > 1) && !env.buggify.breaks(bugs::READ_SKIPS_VOTES) {
             self.inner.metrics.atomic.read_votes.inc();
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
-            let (record, is_locked) = (encode_object(object), object.is_locked());
+            let record = encode_object(object);
+            let is_locked = object.is_locked();
             let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked, is_bundled: false };
             let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
             Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;

@@ -93,7 +93,8 @@ impl Proposer {
         let to_error =
             |error: crate::protocol::quorum::LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         requirement.check_durable(plan.durable as usize).map_err(to_error)?;
-        let (proposers, mut last) = (self.proposers(located), None);
+        let proposers = self.proposers(located);
+        let mut last = None;
         for (index, &proposer) in proposers.iter().enumerate() {
             let now = self.inner.env.clock.now();
             if now >= deadline && last.is_some() {
@@ -104,9 +105,10 @@ impl Proposer {
             let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
-            let result = match proposer == self.inner.me {
-                true => self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await,
-                false => self.forward_operation(proposer, located, plan, min_ballot, deadline).await,
+            let result = if proposer == self.inner.me {
+                self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await
+            } else {
+                self.forward_operation(proposer, located, plan, min_ballot, deadline).await
             };
             let Err(error) = result else { return result };
             let tries_next = if error.outcome == Outcome::NotApplied {
@@ -144,7 +146,8 @@ impl Proposer {
     /// Returns the owners that are up: those of the nearest site first, unless the key is contended, and then in the order
     /// of the layout. Degraded ones come later, and those that would refuse last.
     fn proposers(&self, located: &ObjectRoute) -> Vec<StoreId> {
-        let (me, up) = (self.inner.me, self.inner.peers.up());
+        let me = self.inner.me;
+        let up = self.inner.peers.up();
         let mut owners = Vec::with_capacity(located.route.stores.len());
         let regions = located.route.live.iter().rev().flat_map(|layout| &layout.regions);
         for &owner in regions.flat_map(|region| region.owners.iter().take(region.n)) {
@@ -156,9 +159,12 @@ impl Proposer {
             let turns = self.inner.env.entropy.below(owners.len() as u64);
             owners.rotate_left(usize::try_from(turns).unwrap_or(0));
         }
-        let can_coordinate = |owner| match owner == me {
-            true => self.inner.replica.identity().write_block_reason().is_none(),
-            false => up.can_coordinate_writes(owner),
+        let can_coordinate = |owner| {
+            if owner == me {
+                self.inner.replica.identity().write_block_reason().is_none()
+            } else {
+                up.can_coordinate_writes(owner)
+            }
         };
         let is_suitable = |owner| can_coordinate(owner) && self.coordinator().accepts_write(owner, true);
         let distances = self.inner.peers.distances();

@@ -58,7 +58,8 @@ impl From<Step> for WireStep {
             Step::Release { attempt: AttemptId { slot, version }, change } => {
                 let deletes = change == Change::Delete;
                 let entry = if let Change::Put(entry) = change { Some(entry.into()) } else { None };
-                let (store, index) = (slot.store.as_bytes().to_vec(), slot.index.into());
+                let store = slot.store.as_bytes().to_vec();
+                let index = slot.index.into();
                 (Kind::Release(WireRelease { store, index, deletes, entry }), Some(version))
             }
             Step::Raise { from } => (Kind::Raise(()), from),

@@ -86,7 +86,8 @@ impl VoteCollector {
         &mut self,
         commit: impl Future<Output = Result<bool, ReplicaError>> + Send + 'static,
     ) {
-        let (proposer, located) = (self.proposer.clone(), Arc::clone(&self.located));
+        let proposer = self.proposer.clone();
+        let located = Arc::clone(&self.located);
         let mut layouts = self.tally.requirement().layouts_of(proposer.inner.me);
         self.pending.push(Box::pin(async move {
             let mut committed = commit.await;
@@ -103,8 +104,11 @@ impl VoteCollector {
 
     /// Asks the owners for votes, and waits for a majority and for the local replica.
     pub(super) async fn collect(&mut self, deadline: Mono) -> Result<(), VoteError> {
-        let (me, clock) = (self.proposer.inner.me, Arc::clone(&self.proposer.inner.env.clock));
-        let (has_local_commit, now, up) = (!self.pending.is_empty(), clock.now(), self.proposer.inner.peers.up());
+        let me = self.proposer.inner.me;
+        let clock = Arc::clone(&self.proposer.inner.env.clock);
+        let has_local_commit = !self.pending.is_empty();
+        let now = clock.now();
+        let up = self.proposer.inner.peers.up();
         for owner in self.missing.clone() {
             if let Some(recorder) = &mut self.recorder {
                 recorder.sent(now, owner, false);
@@ -139,7 +143,8 @@ impl VoteCollector {
     }
 
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
-        let (proposer, located) = (self.proposer.clone(), &self.located);
+        let proposer = self.proposer.clone();
+        let located = &self.located;
         let Candidate { record, dot, epoch, flush, is_locked, is_bundled } = &self.candidate;
         let request = VoteRequest {
             target: located.target(),
@@ -159,9 +164,10 @@ impl VoteCollector {
                 (owner, reply.map_err(|refusal| classify_refusal(refusal.why())))
             }));
         }
-        let call = match *is_bundled && located.trace.is_none() {
-            true => proposer.inner.votes.send(owner, Phase::Vote, request, budget),
-            false => proposer.inner.peers.traced(located.trace).send(owner, &request, budget),
+        let call = if *is_bundled && located.trace.is_none() {
+            proposer.inner.votes.send(owner, Phase::Vote, request, budget)
+        } else {
+            proposer.inner.peers.traced(located.trace).send(owner, &request, budget)
         };
         let expected = self.tally.requirement().layouts_of(owner).len();
         self.pending.push(Box::pin(async move {

@@ -77,7 +77,8 @@ impl Cache {
         level: Level,
         timeout: Duration,
     ) -> WriteGuard {
-        let (id, deadline) = (Some(id.clone()), self.env.clock.now() + timeout);
+        let id = Some(id.clone());
+        let deadline = self.env.clock.now() + timeout;
         WriteGuard { cache: Arc::clone(self), id, through: through.cloned(), level, timeout, deadline }
     }
 }
@@ -100,16 +101,16 @@ impl WriteGuard {
     pub(crate) async fn finish(mut self, floor: &FloorToken) -> Result<(), Error> {
         let cache = Arc::clone(&self.cache);
         let optional_deadline = cache.env.clock.now() + owner_wait(self.timeout);
-        let deadlines = (optional_deadline, self.deadline.max(optional_deadline));
+        let deadline = self.deadline.max(optional_deadline);
         for (target, mut delivery) in self.start(Some(floor)) {
             let required = match self.level {
                 Level::All | Level::EachQuorum => Required::new(&target, self.level)?,
                 _ => Required::default(),
             };
             if self.through.as_ref() == Some(&target.bucket.name) {
-                cache.confirm(&target, &mut delivery, &required, deadlines).await?;
+                cache.confirm(&target, &mut delivery, &required, optional_deadline, deadline).await?;
             } else {
-                let _ = cache.confirm(&target, &mut delivery, &required, (optional_deadline, optional_deadline)).await;
+                let _ = cache.confirm(&target, &mut delivery, &required, optional_deadline, optional_deadline).await;
             }
         }
         Ok(())

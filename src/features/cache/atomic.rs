@@ -35,18 +35,21 @@ impl Cache {
         bucket: &Arc<CacheBucket>,
         key: &Key,
         operation: &Operation,
-        (level, timeout): (Level, Duration),
+        level: Level,
+        timeout: Duration,
     ) -> Result<(Applied, Counted), Error> {
         if bucket.source != Source::Callers {
             return Err(not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone())));
         }
-        let (target, deadline) = (Target::new(bucket, key), self.env.clock.now() + timeout);
+        let target = Target::new(bucket, key);
+        let deadline = self.env.clock.now() + timeout;
         let mut owners = self.ranked_owners(&target);
         owners.retain(|owner| !self.contacts.is_unreachable(*owner));
         for owner in owners {
-            let applied = match owner == self.me {
-                true => Some(self.apply_here(&target, operation, level, deadline).await?),
-                false => self.apply_at(owner, &target, operation, level, deadline).await?,
+            let applied = if owner == self.me {
+                Some(self.apply_here(&target, operation, level, deadline).await?)
+            } else {
+                self.apply_at(owner, &target, operation, level, deadline).await?
             };
             if let Some(applied) = applied {
                 return Ok((applied, bucket.counted(target.partition, 1)));
@@ -92,7 +95,8 @@ impl Cache {
         operation: ApplyOperation,
         deadline: Mono,
     ) -> Result<OperationReply, ExtensionError> {
-        let (up, time_left) = (self.peers.up(), || deadline.since(self.env.clock.now()));
+        let up = self.peers.up();
+        let time_left = || deadline.since(self.env.clock.now());
         let is_healthy = |other: &StoreId| *other != self.me && up.rank(*other) == Rank::Healthy;
         if up.may_have_bad_link(owner)
             && let Some(relay) = self.local_owners(target).find(is_healthy)
@@ -160,7 +164,7 @@ impl Cache {
         if is_hot
             && self.env.clock.now() < deadline
             && let Some(result) =
-                Box::pin(SharedRuns::apply(self, (id_of(target), target), operation, (level, deadline))).await
+                Box::pin(SharedRuns::apply(self, id_of(target), target, operation, level, deadline)).await
         {
             return result;
         }
@@ -174,7 +178,7 @@ impl Cache {
         let (applied, delivery) =
             compute(is_heavy, || self.execute(target, operation, deadline.since(now), apply)).await?;
         if let Some(mut delivery) = delivery {
-            self.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await?;
+            self.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await?;
         }
         Ok(applied)
     }
@@ -215,7 +219,8 @@ impl Cache {
                 return Err(Error::new(ErrorCode::IdempotencyReused, Outcome::Applied, detail));
             }
         }
-        let (id, version) = (id_of(target), unchanged(Ok(Bytes::new())).version);
+        let id = id_of(target);
+        let version = unchanged(Ok(Bytes::new())).version;
         let before = self.transactions.lock_of(&id);
         let mut lock = before;
         let changed = apply(current.as_ref(), version, &mut lock, wall);

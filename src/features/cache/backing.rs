@@ -157,7 +157,8 @@ pub(super) async fn load(
     previous: Option<&Entry>,
     clock: &dyn Clock,
 ) -> Result<CacheRecord, Error> {
-    let (id, timeout) = (ObjectId::new(target.bucket.name.clone(), target.key.clone()), target.bucket.load_timeout());
+    let id = ObjectId::new(target.bucket.name.clone(), target.key.clone());
+    let timeout = target.bucket.load_timeout();
     let floors = previous
         .filter(|entry| floors_still_apply(entry, clock.now()))
         .into_iter()

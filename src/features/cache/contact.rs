@@ -165,7 +165,8 @@ impl Contacts {
 
     /// Locks the peers, after ending the contacts that have expired.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Peer>> {
-        let (mut peers, now) = (self.peers.lock(), self.env.clock.now());
+        let mut peers = self.peers.lock();
+        let now = self.env.clock.now();
         if now.0 >= self.next_expiry.load(SeqCst) {
             for (store, peer) in peers.iter_mut() {
                 if peer.contact_until.take_if(|until| *until <= now).is_some() {
@@ -180,7 +181,8 @@ impl Contacts {
 
     fn extend_contact(&self, peer: &mut Peer) {
         let until = self.env.clock.now() + CONTACT_TIME;
-        (peer.contact_until, peer.failures) = (Some(until), 0);
+        peer.contact_until = Some(until);
+        peer.failures = 0;
         self.next_expiry.fetch_min(until.0, SeqCst);
     }
 

@@ -116,7 +116,9 @@ impl Cache {
             let replacement = Some(if is_local { change.clone() } else { change.to_marker() });
             let message = Invalidate { key: target.to_wire(), replacement, relay: false, missed_by: missed_by.clone() };
             let mut call = self.peers.send(owner, &message, timeout.max(CONTACT_TIME));
-            let (this, target, marker) = (Arc::clone(self), target.clone(), change.to_marker());
+            let this = Arc::clone(self);
+            let target = target.clone();
+            let marker = change.to_marker();
             let (confirm, confirmation) = oneshot::channel();
             delivery.pending.push((owner, confirmation));
             self.env.tasks.spawn(async move {
@@ -145,7 +147,8 @@ impl Cache {
         target: &Target,
         delivery: &mut Delivery,
         required: &Required,
-        (optional_deadline, deadline): (Mono, Mono),
+        optional_deadline: Mono,
+        deadline: Mono,
     ) -> Result<(), Error> {
         let mut optional: BTreeSet<_> = delivery.pending.iter().map(|(owner, _)| *owner).collect();
         optional.retain(|owner| self.local_owners(target).any(|local| local == *owner));

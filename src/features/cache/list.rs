@@ -95,7 +95,9 @@ impl Cache {
         let has_cancelled_handoff = self.handoff.cancel(&bucket);
         let range = request.range.clone().map(ListRange::from).unwrap_or_default();
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX).clamp(1, MAX_PAGE_KEYS);
-        let (now, mut first, mut has_more) = (self.env.clock.now(), BTreeMap::new(), false);
+        let now = self.env.clock.now();
+        let mut first = BTreeMap::new();
+        let mut has_more = false;
         for (index, (key, entry)) in self.table.memory.iter().enumerate() {
             if (index + 1) % ENTRIES_PER_YIELD == 0 {
                 tokio::task::yield_now().await;

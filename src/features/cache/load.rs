@@ -38,7 +38,8 @@ impl Cache {
     /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
     async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
         self.wait_until_members_know(&target.bucket, deadline).await;
-        let (now, started) = (self.env.clock.now(), self.contacts.tick());
+        let now = self.env.clock.now();
+        let started = self.contacts.tick();
         let suspect = self.table.peek(target).filter(|entry| self.table.is_suspect(target, entry, now));
         if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
             self.metrics.cache.revalidations.inc();
@@ -194,7 +195,8 @@ impl Cache {
         lease: Lease,
         update: LeaseUpdate,
     ) -> Result<(), Error> {
-        let (target, renew) = (Target::new(bucket, key), update == LeaseUpdate::Renew);
+        let target = Target::new(bucket, key);
+        let renew = update == LeaseUpdate::Renew;
         let loaded = match update {
             LeaseUpdate::Fill(value, ttl) => {
                 Some((Some(value), ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?))

@@ -113,7 +113,8 @@ impl CacheRecord {
 
     /// Returns a marker with this record's history.
     pub(crate) fn to_marker(&self) -> Self {
-        let (backing, requests) = (self.backing.clone(), self.requests.clone());
+        let backing = self.backing.clone();
+        let requests = self.requests.clone();
         Self { backing, version: self.version, written: self.written, requests, ..Self::default() }
     }
 }

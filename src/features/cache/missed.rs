@@ -58,7 +58,8 @@ mod tests {
     fn every_missed_write_is_recorded_or_covered_by_its_owners_watermark() {
         let [early, late] = [1, 2].map(StoreId::from_bits);
         let owner_of = |version| if version <= 10 { early } else { late };
-        let (mut missed, versions) = (MissedWrites::default(), 1..=2 * MAX_KEYS as u64);
+        let mut missed = MissedWrites::default();
+        let versions = 1..=2 * MAX_KEYS as u64;
         versions.clone().for_each(|version| missed.record(owner_of(version), Token(version), version));
         let watermarks: BTreeMap<_, _> = missed.watermarks().collect();
         assert!(missed.versions.len() <= MAX_KEYS);

@@ -22,9 +22,8 @@ impl Moves {
         for version in known.version() + 1..=chain.newest().version() {
             // A layout that this node has skipped may have had any owners.
             let Some(after) = chain.get(version) else { return Self::unknown(chain.newest()) };
-            let moved_in = |partition| match has_same_owners_by_region(before, after, bucket, partition) {
-                true => moves.of(partition),
-                false => version,
+            let moved_in = |partition| {
+                if has_same_owners_by_region(before, after, bucket, partition) { moves.of(partition) } else { version }
             };
             moves = Self(after.grid().partitions().map(moved_in).collect());
             before = after;

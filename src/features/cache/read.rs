@@ -135,8 +135,10 @@ impl Cache {
         lease: Option<u64>,
         deadline: Mono,
     ) -> Option<Result<Found, Error>> {
-        let (invalidations, requested) = (self.table.invalidations(target), self.contacts.tick());
-        let (wait, status) = (deadline.since(self.env.clock.now()), Some(self.status_for(owner)));
+        let invalidations = self.table.invalidations(target);
+        let requested = self.contacts.tick();
+        let wait = deadline.since(self.env.clock.now());
+        let status = Some(self.status_for(owner));
         let own = self.table.peek(target);
         let caller = CallerTrace::current();
         let message = Lookup {

@@ -43,12 +43,13 @@ impl Cache {
         let query = async |node| {
             let is_local = self.local_owners(target).any(|owner| owner == node);
             let values_after = if is_local { values_after } else { u64::MAX };
-            let reply = match node == self.me {
-                true => self.probe_here(target, values_after),
-                false => match self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await {
+            let reply = if node == self.me {
+                self.probe_here(target, values_after)
+            } else {
+                match self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await {
                     Err(ExtensionError::Unsupported) => ProbeReply::default(),
                     reply => reply.ok()?,
-                },
+                }
             };
             Some((node, is_local, reply))
         };
@@ -71,9 +72,12 @@ impl Cache {
     }
 
     pub(super) fn probe_here(&self, target: &Target, values_after: u64) -> ProbeReply {
-        let record = self.table.peek(target).map(|entry| match entry.record.version > values_after {
-            true => entry.to_wire(self.env.clock.now()),
-            false => entry.record.to_marker(),
+        let record = self.table.peek(target).map(|entry| {
+            if entry.record.version > values_after {
+                entry.to_wire(self.env.clock.now())
+            } else {
+                entry.record.to_marker()
+            }
         });
         let missed = self.missed_writes();
         let watermarks = missed.watermarks().map(|(owner, version)| Watermark { owner: store_to_wire(owner), version });
@@ -111,7 +115,8 @@ impl Cache {
         }
         let Some(entry) = self.table.peek(target) else { return };
         self.metrics.cache.revalidations.inc();
-        let (started, version) = (self.contacts.tick(), entry.record.version);
+        let started = self.contacts.tick();
+        let version = entry.record.version;
         let owners = target.bucket.all_owners(target.partition);
         let nodes = owners.chain(self.contacts.peers_reporting_misses()).chain([self.me]);
         let (nodes, skipped): (BTreeSet<_>, BTreeSet<_>) = nodes.partition(|node| self.is_awaited(*node));

@@ -139,7 +139,7 @@ impl Cache {
             let mut delivery = self.deliver(&target, &change, self.local_owners(&target), PEER_TIMEOUT);
             let deadline = self.env.clock.now() + caller.budget / 2;
             // Cannot fail, because no owner is required.
-            let _ = self.confirm(&target, &mut delivery, &Required::default(), (deadline, deadline)).await;
+            let _ = self.confirm(&target, &mut delivery, &Required::default(), deadline, deadline).await;
             return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
         }
         let is_local = match target.bucket.layout().region_of(caller.hello.store) {
@@ -167,7 +167,7 @@ impl Cache {
         let mut delivery = self.deliver(target, &change, others(), PEER_TIMEOUT);
         let deadline = now + wait.min(PEER_TIMEOUT / 2);
         // Cannot fail, because no owner is required.
-        let _ = self.confirm(target, &mut delivery, &Required::default(), (deadline, deadline)).await;
+        let _ = self.confirm(target, &mut delivery, &Required::default(), deadline, deadline).await;
         others().all(|owner| delivery.confirmed.contains(&owner))
     }
 }

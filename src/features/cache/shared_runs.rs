@@ -37,9 +37,11 @@ impl SharedRuns {
     /// Applies an operation in the key's next batch. Returns `None` if it has to run alone.
     pub(super) async fn apply(
         cache: &Arc<Cache>,
-        (id, target): (ObjectId, &Target),
+        id: ObjectId,
+        target: &Target,
         operation: &Operation,
-        (level, deadline): (Level, Mono),
+        level: Level,
+        deadline: Mono,
     ) -> Option<Result<Applied, Error>> {
         let (reply, replied) = oneshot::channel();
         let waiting = Waiting { target: target.clone(), operation: operation.clone(), level, deadline, reply };
@@ -71,9 +73,12 @@ fn select_batch(queue: &mut VecDeque<Waiting>, now: Mono) -> Option<usize> {
 }
 
 async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
-    let (now, level, target) = (cache.env.clock.now(), batch[0].level, &batch[0].target.clone());
+    let now = cache.env.clock.now();
+    let level = batch[0].level;
+    let target = &batch[0].target.clone();
     let deadline = batch.iter().map(|waiting| waiting.deadline).max().unwrap_or(now);
-    let (operations, mut outputs): (Vec<_>, _) = (batch.iter().map(|waiting| &waiting.operation).collect(), None);
+    let operations: Vec<_> = batch.iter().map(|waiting| &waiting.operation).collect();
+    let mut outputs = None;
     let execute = || {
         cache.execute(target, operations[0], deadline.since(now), |current, _, lock, wall| {
             let ran = lock.is_none().then(|| Operation::apply_together(&operations, current, wall, &Pages::default()));
@@ -91,7 +96,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
     };
     let confirmed = match delivery {
         Some(mut delivery) => {
-            cache.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await
+            cache.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await
         }
         None => Ok(()),
     };

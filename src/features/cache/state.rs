@@ -187,7 +187,8 @@ impl Cache {
 
     /// Returns the region's owners in the order in which requests use them. A slow disk does not matter to a cache.
     pub(super) fn ranked_owners(&self, target: &Target) -> Vec<StoreId> {
-        let (mut owners, up): (Vec<_>, _) = (self.local_owners(target).collect(), self.peers.up());
+        let mut owners: Vec<_> = self.local_owners(target).collect();
+        let up = self.peers.up();
         owners.sort_by_key(|owner| up.reports_slow_process(*owner));
         owners
     }
@@ -208,7 +209,9 @@ impl Cache {
 
     /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.
     pub(crate) fn maintain(self: &Arc<Self>) {
-        let (now, catalog, memory) = (self.env.clock.now(), self.catalog(), &self.table.memory);
+        let now = self.env.clock.now();
+        let catalog = self.catalog();
+        let memory = &self.table.memory;
         self.table.drop_lapsed_leases(now);
         let guests = self.peers.guests().added_to(Vec::new());
         if std::mem::replace(&mut *self.last_guests.lock(), guests.clone()) != guests {

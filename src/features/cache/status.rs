@@ -33,7 +33,8 @@ impl Cache {
                         // The member then includes this node in its revalidations.
                         self.contacts.count_miss(store, None);
                     }
-                    let (this, stop) = (Arc::clone(&self), CancellationToken::new());
+                    let this = Arc::clone(&self);
+                    let stop = CancellationToken::new();
                     let guard = stop.clone().drop_guard();
                     self.env.tasks.spawn(async move {
                         while !stop.is_cancelled() {

@@ -158,7 +158,8 @@ impl Table {
     }
 
     pub(super) fn check_size(&self, target: &Target, record: &CacheRecord) -> Result<(), Error> {
-        let (size, limit) = (memory::entry_size(target.key.as_bytes(), record), self.max_entry_size);
+        let size = memory::entry_size(target.key.as_bytes(), record);
+        let limit = self.max_entry_size;
         if size <= limit {
             return Ok(());
         }
@@ -245,7 +246,8 @@ impl Table {
         error: Option<Error>,
     ) -> Option<Finished> {
         let now = self.env.clock.now();
-        let (mut stripe, key) = (self.lock(target), owned_key(target));
+        let mut stripe = self.lock(target);
+        let key = owned_key(target);
         let grants = stripe.grants.get_mut(&key)?;
         let position = grants.iter().position(|grant| grant.load.id == id)?;
         let grant = grants.remove(position);
@@ -298,7 +300,8 @@ impl Table {
 
     /// Stores a record from a revalidation, unless the entry is as new. Returns the entry if it has that record.
     pub(super) fn adopt(&self, target: &Target, record: CacheRecord) -> Option<Arc<Entry>> {
-        let (mut stripe, version) = (self.lock(target), record.version);
+        let mut stripe = self.lock(target);
+        let version = record.version;
         // Concurrent readers adopt the same record, and must not revoke each other's loads.
         if self.peek(target).is_none_or(|entry| rank(&entry.record) < rank(&record)) {
             self.set_if_newer(&mut stripe, target, record, 0, self.env.clock.now());

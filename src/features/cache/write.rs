@@ -48,8 +48,9 @@ impl Cache {
         options: &WriteOptions,
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
-        let (target, began, wall) =
-            (Target::new(bucket, key), self.env.clock.now(), self.peers.clock().now().estimate());
+        let target = Target::new(bucket, key);
+        let began = self.env.clock.now();
+        let wall = self.peers.clock().now().estimate();
         let ttl = options.ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?;
         let request = options.idempotency_key.as_ref().map(|key| request_hash(&target, key, value.as_ref()));
         let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), wall), ttl)).unwrap_or_default();
@@ -72,7 +73,7 @@ impl Cache {
         // An owner that used up the wait during the probe gets only as long as the others need.
         let wait = owner_wait(options.timeout);
         let optional_deadline = (began + wait).max(self.env.clock.now() + wait / 4);
-        self.confirm(&target, &mut delivery, &required, (optional_deadline, began + options.timeout)).await?;
+        self.confirm(&target, &mut delivery, &required, optional_deadline, began + options.timeout).await?;
         if delivery.confirmed.is_empty() && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
             Box::pin(self.record_unconfirmed(&target, change.written, began + options.timeout)).await?;
         }

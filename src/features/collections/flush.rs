@@ -32,11 +32,14 @@ pub(super) struct PageCounts {
 /// Writes a flush's pages and the head. `before` is the root that it started from.
 pub(super) fn write_pages(
     view: &mut View,
-    (bucket, owner): (&Bucket, Option<Key>),
-    (before, after): (Option<&Root>, &Root),
+    bucket: &Bucket,
+    owner: Option<Key>,
+    before: Option<&Root>,
+    after: &Root,
     pages: Vec<(usize, Option<Bytes>)>,
 ) -> PageCounts {
-    let (first_new, mut counts) = (before.map_or(0, Root::next_page), PageCounts::default());
+    let first_new = before.map_or(0, Root::next_page);
+    let mut counts = PageCounts::default();
     for (number, page) in pages {
         counts.created += usize::from(number >= first_new);
         counts.deleted += usize::from(page.is_none());
@@ -56,17 +59,17 @@ impl Collections {
         backlog: Backlog,
         timeout: Duration,
     ) -> bool {
-        let (page_bytes, threshold, clock) = (backlog.page_bytes(), backlog.threshold(), &self.env.clock);
+        let page_bytes = backlog.page_bytes();
+        let threshold = backlog.threshold();
+        let clock = &self.env.clock;
         if !backlog.is_due() {
             return false;
         }
         // A writer leaves a small backlog to a running flush. Waiting for a large one keeps writers from outrunning flushes.
-        let (must_wait, began, turn) =
-            (backlog.is_full || backlog.bytes >= LARGE_BACKLOG, clock.now(), self.turn_of(id));
-        let taken = match must_wait {
-            true => self.env.timeout(timeout, turn.lock()).await.ok(),
-            false => turn.try_lock().ok(),
-        };
+        let must_wait = backlog.is_full || backlog.bytes >= LARGE_BACKLOG;
+        let began = clock.now();
+        let turn = self.turn_of(id);
+        let taken = if must_wait { self.env.timeout(timeout, turn.lock()).await.ok() } else { turn.try_lock().ok() };
         let Some(_turn) = taken else { return must_wait };
         let flushed = async {
             let found = self.registers(&id.bucket, timeout).step(id, Step::Peek { known: None }).await?;
@@ -99,18 +102,20 @@ impl Collections {
         page_bytes: usize,
         timeout: Duration,
     ) -> Result<Option<Root>, Error> {
-        let (new_tree, flush) = (TreeId(self.env.entropy.u128()), Flush { stamp: self.env.entropy.u64(), page_bytes });
+        let new_tree = TreeId(self.env.entropy.u128());
+        let flush = Flush { stamp: self.env.entropy.u64(), page_bytes };
         let body = |view: &mut View| {
             view.expect_write(id);
             let pages = view.pages().clone();
             let entry = view.get(id).filter(|entry| paged::backlog_of(entry) >= threshold)?;
-            let (before, flushed) = (paged::root_of(entry), paged::flush(entry, &pages, new_tree, flush)?);
+            let before = paged::root_of(entry);
+            let flushed = paged::flush(entry, &pages, new_tree, flush)?;
             let counts =
-                write_pages(view, (&id.bucket, Some(id.key.clone())), (before.as_ref(), &flushed.root), flushed.pages);
+                write_pages(view, &id.bucket, Some(id.key.clone()), before.as_ref(), &flushed.root, flushed.pages);
             view.set(id.clone(), Some(flushed.entry));
             Some((flushed.root, counts))
         };
-        let (root, counts) = self.transact(host, (&id.bucket, timeout), body).await?.unzip();
+        let (root, counts) = self.transact(host, &id.bucket, timeout, body).await?.unzip();
         counts.into_iter().for_each(|counts| self.count_flush(counts));
         Ok(root)
     }
@@ -127,12 +132,15 @@ impl Collections {
         &self,
         host: &dyn TransactionHost,
         id: &ObjectId,
-        (part, offset): ((ValueType, &[u8]), usize),
-        (max_value, timeout): (u64, Duration),
+        part: (ValueType, &[u8]),
+        offset: usize,
+        max_value: u64,
+        timeout: Duration,
     ) -> Result<Result<(), Rejection>, Error> {
         let body = |view: &mut View| {
             view.expect_write(id);
-            let (pages, written_at) = (view.pages().clone(), view.now());
+            let pages = view.pages().clone();
+            let written_at = view.now();
             let Some(entry) = view.get(id) else { return (Err(Rejection::ConditionFailed), 0) };
             match parts::append(entry, part, offset, &pages, max_value) {
                 Ok(entry) => {
@@ -145,7 +153,7 @@ impl Collections {
         };
         let mut retries = Backlog::RETRIES;
         loop {
-            let (result, bytes) = self.transact(host, (&id.bucket, timeout), body).await?;
+            let (result, bytes) = self.transact(host, &id.bucket, timeout, body).await?;
             let is_full = result == Err(Rejection::ValueTooLarge);
             let has_room = self.flush(host, id, Backlog { bytes, max_value, is_full }, timeout / 2).await;
             if !is_full || !has_room || retries == 0 {

@@ -55,7 +55,8 @@ impl Collections {
     async fn transact<T: Send>(
         &self,
         host: &dyn TransactionHost,
-        (bucket, timeout): (&Bucket, Duration),
+        bucket: &Bucket,
+        timeout: Duration,
         body: impl Fn(&mut View) -> T + Sync,
     ) -> Result<T, Error> {
         let body = FnBody { body, result: Mutex::new(None) };

@@ -50,9 +50,11 @@ impl Portion {
 fn moved_to(tree: TreeId, mut entry: Entry) -> Option<(Entry, Root)> {
     let mut root = paged::root_of(&entry)?;
     let ends = |root: &Root| (format!("{:032x}", root.tree.0), STANDARD_NO_PAD.encode(root.encode()));
-    let ((old_start, old_end), text) = (ends(&root), entry.meta.remove(ROOT_META)?);
+    let (old_start, old_end) = ends(&root);
+    let text = entry.meta.remove(ROOT_META)?;
     root.tree = tree;
-    let (middle, (start, end)) = (text.strip_prefix(&old_start)?.strip_suffix(&old_end)?, ends(&root));
+    let middle = text.strip_prefix(&old_start)?.strip_suffix(&old_end)?;
+    let (start, end) = ends(&root);
     entry.meta.retain(|name, _| !name.starts_with(RESERVED_META));
     entry.meta.insert(ROOT_META.to_owned(), format!("{start}{middle}{end}"));
     Some((entry, root))
@@ -68,9 +70,11 @@ impl Collections {
         let invalid = "the key, tree or pages are malformed, or the collection was stored by a newer release";
         let Portion { key, tree, pages, last } =
             Portion::decode(document).ok_or_else(|| Error::refused(ErrorCode::BadParameter, invalid))?;
-        let (id, head) = (ObjectId::new(bucket.clone(), key), tree.head(bucket));
+        let id = ObjectId::new(bucket.clone(), key);
+        let head = tree.head(bucket);
         let body = |view: &mut View| {
-            let (is_used, exists) = (view.get(&head).is_some(), !document.overwrite && view.get(&id).is_some());
+            let is_used = view.get(&head).is_some();
+            let exists = !document.overwrite && view.get(&id).is_some();
             if exists {
                 return PagesOutcome::KeyExists;
             } else if is_used {
@@ -83,7 +87,7 @@ impl Collections {
             }
             PagesOutcome::Stored
         };
-        let outcome = self.transact(host, (bucket, TIMEOUT), body).await?;
+        let outcome = self.transact(host, bucket, TIMEOUT, body).await?;
         if outcome == PagesOutcome::Stored {
             self.metrics.collections.pages_created.inc_by(pages.len() as u64);
         }

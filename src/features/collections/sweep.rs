@@ -88,7 +88,8 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
     loop {
         clock.sleep(TURN).await;
         let Some(layout) = layouts.newest() else { continue };
-        let (members, turn) = (layout.members(), clock.wall().0 / TURN.as_millis() as u64);
+        let members = layout.members();
+        let turn = clock.wall().0 / TURN.as_millis() as u64;
         if members.get(turn as usize % members.len().max(1)).is_none_or(|member| member.store != me) {
             continue;
         }
@@ -175,7 +176,8 @@ impl Collections {
 
     /// Deletes pages unless a key has the tree, and the head after the last. Returns whether more remain.
     async fn delete_some_pages(&self, bucket: &Bucket, tree: TreeId) -> Result<bool, Error> {
-        let (id, flush) = (tree.head(bucket), Flush { stamp: self.env.entropy.u64(), page_bytes: PAGE_BYTES });
+        let id = tree.head(bucket);
+        let flush = Flush { stamp: self.env.entropy.u64(), page_bytes: PAGE_BYTES };
         let body = |view: &mut View| {
             view.expect_write(&id);
             let head = Head::decode(view.get(&id)?.value.clone())?;
@@ -187,9 +189,9 @@ impl Collections {
             let before = head.into_emptied();
             let mut root = before.clone();
             let pages = root.flush(view.pages(), flush);
-            Some((root.has_pages(), write_pages(view, (bucket, None), (Some(&before), &root), pages)))
+            Some((root.has_pages(), write_pages(view, bucket, None, Some(&before), &root, pages)))
         };
-        let (has_more, counts) = self.transact(&Marked, (bucket, FLUSH_TIMEOUT), body).await?.unzip();
+        let (has_more, counts) = self.transact(&Marked, bucket, FLUSH_TIMEOUT, body).await?.unzip();
         counts.into_iter().for_each(|counts| self.count_flush(counts));
         Ok(has_more == Some(true))
     }

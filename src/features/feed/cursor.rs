@@ -116,7 +116,8 @@ fn checksum(bucket: &Bucket, prefix: &[u8], content: &[u8]) -> [u8; CHECKSUM_LEN
 }
 
 pub(super) fn hash_of(parts: &[&[u8]]) -> u64 {
-    let (mut hasher, mut hash) = (blake3::Hasher::new(), [0; 8]);
+    let mut hasher = blake3::Hasher::new();
+    let mut hash = [0; 8];
     for part in parts {
         hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
     }
@@ -144,7 +145,8 @@ mod tests {
 
     #[test]
     fn format_is_stable_and_bound_to_bucket_and_prefix() {
-        let (bucket, other) = (Bucket::new("b").unwrap(), Bucket::new("c").unwrap());
+        let bucket = Bucket::new("b").unwrap();
+        let other = Bucket::new("c").unwrap();
         let text = cursor(1).encode(&bucket, b"p");
         assert_eq!(
             text.as_str(),

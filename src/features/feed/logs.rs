@@ -100,9 +100,10 @@ impl MemberLogs {
 
     async fn poll(self, store: StoreId, mut request: AwaitLog) {
         loop {
-            let LogHead { head, growth } = match store == self.replica.identity().store() {
-                true => self.await_local(&request, POLL_TIME / 2).await,
-                false => self.peers.send(store, &request, POLL_TIME).await.unwrap_or_default(),
+            let LogHead { head, growth } = if store == self.replica.identity().store() {
+                self.await_local(&request, POLL_TIME / 2).await
+            } else {
+                self.peers.send(store, &request, POLL_TIME).await.unwrap_or_default()
             };
             if head.is_none() {
                 self.env.clock.sleep(FAILURE_DELAY).await;

@@ -73,7 +73,8 @@ impl PageBuilder<'_> {
     /// Creates a cursor at the end of every log. With `scan`, the existing keys come first.
     pub(super) async fn start(&self, scan: bool) -> Result<Cursor, Failure> {
         let Self { feeds, placement, .. } = self;
-        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
+        let newest = placement.snapshot.newest();
+        let buggify = &feeds.env.buggify;
         let is_shrinking =
             placement.snapshot.chain.live().iter().any(|old| drops_majority(old, newest, placement.bucket));
         if is_shrinking && !buggify.breaks(bugs::FEED_STARTS_DURING_SHRINK) {
@@ -82,8 +83,10 @@ impl PageBuilder<'_> {
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail).into());
         }
         let mut cursor = Cursor::default();
-        (cursor.cluster, cursor.feed) = (newest.cluster().bits() as u64, self.feed);
-        (cursor.layout, cursor.collected_before) = (newest.version(), newest.version());
+        cursor.cluster = newest.cluster().bits() as u64;
+        cursor.feed = self.feed;
+        cursor.layout = newest.version();
+        cursor.collected_before = newest.version();
         cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
         cursor.scan = scan.then(Bytes::new);
         let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
@@ -149,7 +152,8 @@ impl PageBuilder<'_> {
 
     async fn follow(&self, cursor: &mut Cursor) -> Result<Progress, Failure> {
         let Self { feeds, placement, options, .. } = self;
-        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
+        let newest = placement.snapshot.newest();
+        let buggify = &feeds.env.buggify;
         let replicas = newest.settings(placement.bucket).effective_n(newest);
         let share = (2 * options.limit * replicas / newest.members().len() + SPARE_ENTRIES).min(options.limit);
         let pages = self.read_logs(|store| {
@@ -166,7 +170,9 @@ impl PageBuilder<'_> {
             }
         });
         let round = Round::new(*placement, buggify, cursor, pages.await)?;
-        let (has_majority, keys, heads) = (round.check(cursor)?, round.keys(options.limit), round.heads());
+        let has_majority = round.check(cursor)?;
+        let keys = round.keys(options.limit);
+        let heads = round.heads();
         if !has_majority && keys.is_empty() {
             return Err(self.unavailable(round.has_layout_mismatch));
         }
@@ -211,7 +217,9 @@ impl PageBuilder<'_> {
         let has_time = |(index, _): &(usize, Key)| ready(*index == 0 || self.time_left() > self.options.timeout / 4);
         let keys = futures_util::stream::iter(keys.iter().cloned().enumerate()).take_while(has_time);
         let mut reads = keys.map(|(_, key)| Box::pin(self.read_key(key))).buffered(CONCURRENT_READS);
-        let (mut count, mut bytes, mut changes) = (0, 0, Vec::new());
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut changes = Vec::new();
         while bytes < LIST_BYTES {
             let (change, state) = match reads.next().await {
                 Some(Ok(read)) => read,
@@ -231,11 +239,13 @@ impl PageBuilder<'_> {
 
     /// Reads a key at quorum. Also returns a tag that no other state of the key has, if there is one.
     async fn read_key(&self, key: Key) -> Result<(Change, Option<ETag>), Error> {
-        let (id, timeout, trace) =
-            (ObjectId::new(self.placement.bucket.clone(), key), self.time_left(), self.options.trace);
+        let id = ObjectId::new(self.placement.bucket.clone(), key);
+        let timeout = self.time_left();
+        let trace = self.options.trace;
         let kind = self.placement.snapshot.newest().settings(&id.bucket).kind();
         let (answer, state) = if kind == BucketKind::Linearizable {
-            let (operation, trace) = (Operation::new(Action::Read), trace.map(|trace| trace.id));
+            let operation = Operation::new(Action::Read);
+            let trace = trace.map(|trace| trace.id);
             let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
             // A locked key is reported with its current value. The release logs the key again.
             let mut read = self.feeds.proposer.apply(&id, plan).await?;

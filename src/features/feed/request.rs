@@ -23,7 +23,8 @@ struct RequestSlot<'a>(&'a Gauge);
 
 impl<'a> RequestSlot<'a> {
     fn take(requests: &'a Gauge) -> Result<Self, Error> {
-        let (before, slot) = (requests.inc(), Self(requests));
+        let before = requests.inc();
+        let slot = Self(requests);
         let detail = || format!("this node is at its limit of {MAX_REQUESTS} change feed requests; retry later");
         if before < MAX_REQUESTS { Ok(slot) } else { Err(Error::refused(ErrorCode::Overloaded, detail())) }
     }
@@ -52,7 +53,8 @@ impl Feeds {
         bucket: Bucket,
         options: ChangeOptions,
     ) -> Result<ChangePage, Error> {
-        let (page, metrics) = (self.read_changes(host, &bucket, &options).await, &self.metrics.changes);
+        let page = self.read_changes(host, &bucket, &options).await;
+        let metrics = &self.metrics.changes;
         match &page {
             Ok(page) => {
                 metrics.events.inc_by(page.changes.len() as u64);
@@ -75,9 +77,10 @@ impl Feeds {
         let cursor = given.map(|cursor| Cursor::parse(cursor, bucket, &options.prefix)).transpose()?;
         let _slot = RequestSlot::take(&self.metrics.changes.requests)?;
         let clock = &self.env.clock;
-        let (mut interrupted, mut layouts) = (self.interrupted.subscribe(), self.layout_manager.changes());
-        let (mut request, wait_until) =
-            (FeedRequest { feeds: self, host, bucket, options, cursor }, clock.now() + options.wait);
+        let mut interrupted = self.interrupted.subscribe();
+        let mut layouts = self.layout_manager.changes();
+        let mut request = FeedRequest { feeds: self, host, bucket, options, cursor };
+        let wait_until = clock.now() + options.wait;
         loop {
             let (Progress { changes, more, heads }, mut cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());

@@ -51,12 +51,16 @@ impl ChangeLogOptions {
 impl Feeds {
     /// Enforces the limits for as long as the node runs. `options` returns those in effect.
     pub(crate) async fn trim_logs(&self, options: impl Fn() -> ChangeLogOptions) {
-        let (clock, replica) = (&self.env.clock, &self.replica);
+        let clock = &self.env.clock;
+        let replica = &self.replica;
         // The end of the latest time in which some consumer could not read this node's logs.
-        let (mut readable_since, mut last_check) = (clock.now(), clock.now());
+        let mut readable_since = clock.now();
+        let mut last_check = clock.now();
         loop {
             clock.sleep(TRIM_INTERVAL).await;
-            let (ChangeLogOptions { retention, max_bytes }, wall, now) = (options(), clock.wall(), clock.now());
+            let ChangeLogOptions { retention, max_bytes } = options();
+            let wall = clock.wall();
+            let now = clock.now();
             let has_stalled = now.since(std::mem::replace(&mut last_check, now)) > 2 * TRIM_INTERVAL;
             if (has_stalled || !self.peers.up().are_all_up()) && !self.env.buggify.injects(Bug::TrimUnreadableLog) {
                 readable_since = now + DETECTION_TIME;

@@ -174,7 +174,8 @@ impl<'a> Round<'a> {
             Some(Reverse((entry.position.time, source, index, &entry.key)))
         };
         let mut next: BinaryHeap<_> = (0..self.sources.len()).filter_map(|source| entry(source, 0)).collect();
-        let (mut keys, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut keys = Vec::new();
+        let mut seen = BTreeSet::new();
         while keys.len() < limit
             && let Some(Reverse((_, source, index, key))) = next.pop()
         {
@@ -203,11 +204,14 @@ impl<'a> Round<'a> {
     /// Moves the cursor past the entries of the keys that were `read` after the logs. Returns whether more are ready.
     pub(super) fn advance(self, cursor: &mut Cursor, read: &BTreeSet<&Bytes>) -> bool {
         let snapshot = self.placement.snapshot;
-        let (mut more, mut is_caught_up, mut reached_layout) = (false, true, u64::MAX);
+        let mut more = false;
+        let mut is_caught_up = true;
+        let mut reached_layout = u64::MAX;
         cursor.logs.clear();
         for source in &self.sources {
             let mut log = source.cursor;
-            let (mut is_at_head, mut layout) = (false, 0);
+            let mut is_at_head = false;
+            let mut layout = 0;
             if let Some(page) = &source.page {
                 let ready_entries = page.entries[..source.ready_entries].iter();
                 let done = ready_entries.take_while(|entry| entry.key.is_empty() || read.contains(&entry.key)).count();

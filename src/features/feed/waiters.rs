@@ -59,7 +59,8 @@ pub(super) struct Waiters {
 impl Waiters {
     /// Adds a request, which is woken by dropping `wake`. Returns its number, and the logs that need a poll.
     pub(super) fn add(&mut self, prefix: Bytes, heads: &[Head], wake: oneshot::Sender<()>) -> (u64, Vec<Head>) {
-        let (mut waiter, mut unpolled) = (Waiter { prefix, heads: heads.to_vec(), wake: Some(wake) }, Vec::new());
+        let mut waiter = Waiter { prefix, heads: heads.to_vec(), wake: Some(wake) };
+        let mut unpolled = Vec::new();
         for head in heads {
             let poll = self.polls.entry(head.store).or_insert_with(|| {
                 unpolled.push(*head);
@@ -121,7 +122,8 @@ mod tests {
     /// then begins to wait at `offset`: whether `next` wakes it, and its final offset.
     fn wait(offset: u64, next: Option<LogGrowth>) -> (bool, u64) {
         let head = |offset| [Head { store: STORE, position: LogPosition { offset, time: 0 }, run: 1 }];
-        let (mut waiters, (wake, mut woken)) = (Waiters::default(), oneshot::channel());
+        let mut waiters = Waiters::default();
+        let (wake, mut woken) = oneshot::channel();
         assert_eq!(waiters.add("b".into(), &head(10), oneshot::channel().0).1.len(), 1);
         assert!(waiters.on_growth(STORE, growth(1, "x", 20)));
         let (number, unpolled) = waiters.add("a".into(), &head(offset), wake);

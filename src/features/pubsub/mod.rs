@@ -129,11 +129,13 @@ impl PubSub for Broker {
                 Selection::Named(names) => (None, names),
             };
             let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(0) as u32;
-            let (request, mut members) = (CountSubscribers { kind, pattern, names }, self.other_members());
+            let request = CountSubscribers { kind, pattern, names };
+            let mut members = self.other_members();
             members.retain(|member| self.peers.up().is_up(*member) || self.peers.guests().contains(*member));
             let replies =
                 join_all(members.into_iter().map(|member| self.peers.send(member, &request, CENSUS_TIMEOUT))).await;
-            let (here, mut total) = (self.count_here(&request).await, BTreeMap::new());
+            let here = self.count_here(&request).await;
+            let mut total = BTreeMap::new();
             for SubscriberCounts { names, counts } in replies.into_iter().flatten().chain([here]) {
                 names.into_iter().zip(counts).for_each(|(name, count)| *total.entry(name).or_default() += count);
             }

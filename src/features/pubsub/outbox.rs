@@ -51,7 +51,8 @@ pub(super) struct Outbox {
 
 impl Outbox {
     const fn record_loss(&mut self, now: Mono) {
-        (self.losses, self.last_loss) = (self.losses + 1, now);
+        self.losses = self.losses + 1;
+        self.last_loss = now;
     }
 
     /// Returns the time since which the member has been behind, or else `now`. It never moves back.
@@ -61,7 +62,8 @@ impl Outbox {
     }
 
     fn take_batch(&mut self) -> Vec<Queued> {
-        let (mut batch, end) = (Vec::new(), self.bytes.saturating_sub(BATCH_BYTES));
+        let mut batch = Vec::new();
+        let end = self.bytes.saturating_sub(BATCH_BYTES);
         while self.bytes > end
             && let Some(queued) = self.queue.pop_front()
         {
@@ -96,7 +98,8 @@ impl Broker {
 
     /// Queues a message. The future returns the number of its receivers on that member, or 0 once the member is behind.
     pub(super) fn send(self: &Arc<Self>, member: StoreId, message: &Published) -> impl Future<Output = u64> + use<'_> {
-        let (Published { channel, is_sharded, payload }, (confirm, confirmed)) = (message.clone(), oneshot::channel());
+        let (confirm, confirmed) = oneshot::channel();
+        let Published { channel, is_sharded, payload } = message.clone();
         let (at, was_idle) = self.with_outbox(member, |outbox, now| {
             outbox.lagging_since = Some(outbox.lagging_since(self.is_healthy(member), now));
             if outbox.bytes >= MAX_QUEUED_BYTES {

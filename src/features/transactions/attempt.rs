@@ -91,7 +91,8 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) async fn run(mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
-        let (result, transactor) = (self.run_steps(host, body).await, &self.registers.transactor);
+        let result = self.run_steps(host, body).await;
+        let transactor = &self.registers.transactor;
         if matches!(result, Err(Ended::Aborted(_))) && self.registers.isolation() == Isolation::Validate {
             transactor.hot_keys.add(self.to_unlock.iter(), transactor.env.clock.now());
         }
@@ -100,7 +101,9 @@ impl<'a> Attempt<'a> {
 
     async fn run_steps(&mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
         let registers = self.registers;
-        let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
+        let env = &registers.transactor.env;
+        let mut has_locked = false;
+        let mut output = Ok(Default::default());
         let mut loader = PageLoader::new(&registers.transactor.proposer);
         let mut view = self.new_view(&loader).await;
         let keys_loader = KeyLoader::new(registers, self.memory);
@@ -206,7 +209,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn lock(&mut self, view: &mut View, keys: Vec<ObjectId>) -> Result<(), Ended> {
-        let (registers, lock) = (self.registers, self.prepare_lock(&keys).await?);
+        let registers = self.registers;
+        let lock = self.prepare_lock(&keys).await?;
         let keys = keys.into_iter().map(|id| (view.known_version(&id), id)).collect();
         let take = |(known, id): (_, ObjectId)| async move {
             let plan = registers.plan(Step::Lock { lock, known, yields: false })?;
@@ -257,7 +261,8 @@ impl<'a> Attempt<'a> {
             (id, change)
         };
         registers.release(*attempt, locked.into_iter().map(change).collect()).await.map_err(unknown)?;
-        (slot.state.free_at, slot.state.released) = (Some(free_at), attempt.version);
+        slot.state.free_at = Some(free_at);
+        slot.state.released = attempt.version;
         Ok(())
     }
 }

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn only_a_persistent_commit_gets_the_whole_timeout_again() {
-        let (second, start) = (Duration::from_secs(1), Mono(0));
+        let second = Duration::from_secs(1);
+        let start = Mono(0);
         for (timing, seconds) in [(Timing::Fixed, 30), (Timing::PerKey, 32), (Timing::Persistent(second), 61)] {
             let deadline = Deadline { timing, ..Deadline::new(start, 30 * second) };
             deadline.allow_for(1000);

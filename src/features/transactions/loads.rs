@@ -116,7 +116,8 @@ fn fetch_from(registers: Registers, memory: Arc<MemoryShare>, loaded_bytes: usiz
     Box::new(move |id| {
         registers.deadline.allow_for(fetched.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = mpsc::sync_channel(1);
-        let (own, id) = (registers.clone(), id.clone());
+        let own = registers.clone();
+        let id = id.clone();
         // On a task, the read does not count as the script's CPU time, and ends when the node stops.
         let read = async move { drop(sender.send(own.step(&id, Step::Peek { known: None }).await)) };
         registers.transactor.env.tasks.spawn(read);

@@ -135,7 +135,8 @@ impl Recovery {
 
     /// Lists a bucket's slots, and returns whether that list is complete.
     async fn list_slots(&self, bucket: &Bucket) -> Result<(Vec<SlotId>, bool), Error> {
-        let (mut slots, mut after) = (Vec::new(), Some(Bytes::new()));
+        let mut slots = Vec::new();
+        let mut after = Some(Bytes::new());
         while let Some(from) = after {
             let plan = ListPlan {
                 bucket: bucket.hidden(),
@@ -162,7 +163,8 @@ impl Recovery {
     /// Resets the slots of former members, and marks those that an earlier process has used.
     async fn find_slots(&self, bucket: &Bucket) -> Result<(), Error> {
         let Some(layouts) = self.0.layouts.snapshot() else { return Ok(()) };
-        let (chain, me) = (&layouts.chain, self.0.replica.identity().store());
+        let chain = &layouts.chain;
+        let me = self.0.replica.identity().store();
         let (slots, is_complete) = self.list_slots(bucket).await?;
         for id in slots {
             if id.store == me {

@@ -34,7 +34,8 @@ pub(crate) struct Registers {
 
 impl Registers {
     pub(crate) fn new(transactor: &Arc<Transactor>, bucket: Bucket, timeout: Duration) -> Self {
-        let (is_cache, now) = (transactor.cache.bucket(&bucket).is_some(), transactor.env.clock.now());
+        let is_cache = transactor.cache.bucket(&bucket).is_some();
+        let now = transactor.env.clock.now();
         Self {
             transactor: Arc::clone(transactor),
             bucket,
@@ -94,7 +95,7 @@ impl Registers {
         let result = match cache.bucket(&id.bucket).filter(|_| self.is_cache) {
             None => proposer.apply(id, plan).await,
             Some(bucket) => {
-                let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, (plan.level, plan.timeout));
+                let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, plan.level, plan.timeout);
                 Box::pin(applied).await.map(|(applied, counted)| AtomicResult::new(applied, counted, None))
             }
         };
@@ -103,7 +104,8 @@ impl Registers {
     }
 
     pub(super) fn plan(&self, action: impl Into<Action>) -> Result<AtomicPlan, Error> {
-        let (operation, timeout) = (Operation::new(action.into()), self.step_timeout());
+        let operation = Operation::new(action.into());
+        let timeout = self.step_timeout();
         if timeout.is_zero() {
             return Err(Error::refused(ErrorCode::WriteTimeout, "the request timed out"));
         }

@@ -64,7 +64,9 @@ impl Registers {
         mut result: AtomicResult,
         mut sent: Mono,
     ) -> Result<AtomicResult, Error> {
-        let (clock, mut uncertain, mut first_met) = (&self.transactor.env.clock, None, None);
+        let clock = &self.transactor.env.clock;
+        let mut uncertain = None;
+        let mut first_met = None;
         let error = loop {
             let Some(&lock) = result.applied.blocker() else { return Ok(result) };
             uncertain = uncertain.or(result.uncertain.take().filter(|_| !plan.operation.is_read()));
@@ -94,7 +96,8 @@ impl Registers {
 
     /// Returns whether an operation that has waited `since` then should end the lock's attempt.
     pub(super) fn is_overdue(&self, lock: &Lock, since: Mono) -> bool {
-        let (transactor, holder) = (&self.transactor, lock.attempt.slot.store);
+        let transactor = &self.transactor;
+        let holder = lock.attempt.slot.store;
         lock.patience_left(transactor.env.clock.wall()).is_zero()
             || transactor.env.clock.now().since(since) >= lock.patience
             || holder != transactor.replica.identity().store() && !transactor.peers.up().is_up(holder)

@@ -92,7 +92,8 @@ impl Slot {
     /// Takes a slot for an attempt, and returns the attempt's ID.
     pub(super) async fn acquire(registers: &Registers) -> Result<(Self, AttemptId), Error> {
         let transactor = &registers.transactor;
-        let (env, pool) = (&transactor.env, transactor.pools.of(&registers.bucket));
+        let env = &transactor.env;
+        let pool = transactor.pools.of(&registers.bucket);
         let busy = |detail| Error::refused(ErrorCode::Overloaded, detail);
         let mut slot = loop {
             let permit = env.timeout(registers.time_left(), Arc::clone(&pool.permits).acquire_owned()).await;
@@ -153,7 +154,8 @@ impl Slot {
             let writes = record.writes.into_iter().map(|(id, entry)| (id, Change::to(entry))).collect();
             registers.release(AttemptId { slot: self.id, version: record.attempt }, writes).await?;
         }
-        (self.state.free_at, self.state.released) = (Some(version), record.attempt);
+        self.state.free_at = Some(version);
+        self.state.released = record.attempt;
         Ok(version)
     }
 
@@ -167,7 +169,8 @@ impl Slot {
         let step = Step::Commit { at, record: Bytes::new(), frees_space: true };
         let emptied = registers.step(&registers.slot(self.id), step).await?;
         if emptied.output.is_ok() {
-            (self.state.free_at, self.state.used_at) = (Some(emptied.version), None);
+            self.state.free_at = Some(emptied.version);
+            self.state.used_at = None;
         }
         Ok(())
     }

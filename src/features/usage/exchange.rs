@@ -59,7 +59,8 @@ impl Usage {
     pub(super) fn exchange_status(&self) {
         let Some(layout) = self.node.layout_manager.newest() else { return };
         let state = &mut *self.exchange.lock();
-        let (now, up) = (self.node.env.clock.now(), self.node.peers.up());
+        let now = self.node.env.clock.now();
+        let up = self.node.peers.up();
         // The other owners take over the share of a node that is down.
         state.heard.retain(|store, _| up.is_up(*store));
         let has_new_settings = self.read_settings(state, &layout);
@@ -136,7 +137,8 @@ impl Usage {
 
     /// Sends a status without waiting, so that a slow node delays no other.
     fn send_to_all(&self, status: &Status) {
-        let (peers, up) = (&self.node.peers, self.node.peers.up());
+        let peers = &self.node.peers;
+        let up = self.node.peers.up();
         let mut members = peers.members();
         members.retain(|member| {
             *member != peers.hello().store && up.is_up(*member) && peers.may_support::<Status>(*member)

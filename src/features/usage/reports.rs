@@ -84,7 +84,8 @@ impl Usage {
     }
 
     async fn ask_members(&self, query: &Query, timeout: Duration) -> Answers {
-        let (peers, layout) = (&self.node.peers, self.node.layout_manager.newest());
+        let peers = &self.node.peers;
+        let layout = self.node.layout_manager.newest();
         let members = layout.iter().flat_map(|layout| layout.members());
         let answers = members.map(|member| async move {
             let answer = if member.store == peers.hello().store {
@@ -110,7 +111,8 @@ impl UsageReports for Usage {
                 size.keys += share.keys;
                 size.bytes += share.bytes;
             }
-            let (requests, seconds) = (answers.requests(), answers.seconds());
+            let requests = answers.requests();
+            let seconds = answers.seconds();
             let statistics = sizes.keys().chain(requests.keys()).map(|bucket| {
                 let size = sizes.get(bucket).copied().unwrap_or_default();
                 let totals = requests.get(bucket).cloned().unwrap_or_default();
@@ -151,7 +153,8 @@ impl UsageReports for Usage {
                 }
             }
             for (bucket, totals) in answers.requests() {
-                let (requests, bytes) = (totals.requests(), totals.bytes);
+                let requests = totals.requests();
+                let bytes = totals.bytes;
                 lists.buckets.push(HotEntry {
                     bucket: Some(bucket.to_owned()),
                     requests,

@@ -48,7 +48,8 @@ impl Usage {
         let mut sizes = StoreSizes::default();
         let Some(snapshot) = self.node.layout_manager.snapshot() else { return sizes };
         // The owners in newer layouts may not have the data yet.
-        let (layout, up) = (&snapshot.chain.live()[0], self.node.peers.up());
+        let layout = &snapshot.chain.live()[0];
+        let up = self.node.peers.up();
         let start_sum = |(stored, generation): (Bucket, u64)| {
             let bucket = stored.parent().unwrap_or_else(|| stored.clone());
             let is_current = generation == snapshot.newest().settings(&bucket).generation;

@@ -41,9 +41,10 @@ impl Filters {
     pub(super) fn apply(&self, request: PollKeys, poll: u64, wanted: &[u32], max_keys: usize) -> PollKeys {
         let (kept, added) = wanted.iter().partition(|hash| self.covered.binary_search(hash).is_ok());
         let filter = KeyFilter { poll, kept, added, added_from: self.others_from };
-        match wanted.len() <= max_keys {
-            true => PollKeys { filter: Some(filter), ..request },
-            false => PollKeys { after: request.after.map(|after| filter.start(after)), ..request },
+        if wanted.len() <= max_keys {
+            PollKeys { filter: Some(filter), ..request }
+        } else {
+            PollKeys { after: request.after.map(|after| filter.start(after)), ..request }
         }
     }
 

@@ -133,7 +133,8 @@ impl KeyLog {
 
     /// Returns a page of the keys that `selects` accepts, given their sequence numbers.
     fn read_if(&self, after: Option<LogPosition>, selects: impl Fn(u64, &[u8]) -> bool) -> ChangedKeys {
-        let (log, breaks) = (self.keys.borrow(), |bug| self.env.buggify.breaks(bug));
+        let log = self.keys.borrow();
+        let breaks = |bug| self.env.buggify.breaks(bug);
         let at = |next| Some(LogPosition { log: self.id, next });
         let next = match after {
             Some(after) if after.log != self.id && !breaks(bugs::WATCH_IGNORES_LOG_ID) => None,
@@ -143,7 +144,8 @@ impl KeyLog {
         let Some(mut next) = next else {
             return ChangedKeys { position: at(log.end()), reset: true, ..ChangedKeys::default() };
         };
-        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
         for key in log.keys.range((next - log.first) as usize..) {
             if bytes >= PAGE_BYTES {
                 break;
@@ -167,8 +169,10 @@ mod tests {
 
     #[test]
     fn reader_gets_every_key_in_pages() {
-        let (log, keys) = (KeyLog::new(&Env::real()), numbered(0..10_000));
-        let (mut position, mut pages) = (log.read(None).position, Vec::new());
+        let log = KeyLog::new(&Env::real());
+        let keys = numbered(0..10_000);
+        let mut position = log.read(None).position;
+        let mut pages = Vec::new();
         log.append(&keys, usize::MAX);
         for _ in 0..4 {
             let page = log.read(position);
@@ -182,7 +186,8 @@ mod tests {
 
     #[test]
     fn overflow_reset_and_foreign_positions_are_reported() {
-        let (log, max_bytes) = (KeyLog::new(&Env::real()), 10 * (KEY_OVERHEAD + 8));
+        let log = KeyLog::new(&Env::real());
+        let max_bytes = 10 * (KEY_OVERHEAD + 8);
         let start = log.read(None).position;
         log.append(&numbered(0..10), max_bytes);
         assert_eq!(log.read(start).keys.len(), 10);

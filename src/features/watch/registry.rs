@@ -62,7 +62,8 @@ impl<T> Registry<T> {
 
     /// Returns a bucket's value, creating it if necessary. Returns `None` if [`MAX_BUCKETS`] others are in use.
     pub(super) fn open(&self, bucket: &Bucket, now: Mono, create: impl FnOnce() -> T) -> Option<Arc<T>> {
-        let (mut slots, name) = (self.slots.write(), bucket.as_str().as_bytes());
+        let mut slots = self.slots.write();
+        let name = bucket.as_str().as_bytes();
         if let Some(slot) = slots.get_mut(name) {
             slot.last_used = now;
             return Some(Arc::clone(&slot.value));

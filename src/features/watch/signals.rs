@@ -28,9 +28,10 @@ impl KeySignal for Signal {
 
     fn changed(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            match self.listener.has_silent_member() {
-                true => drop(self.env.timeout(POLL_INTERVAL, self.listener.changed()).await),
-                false => self.listener.changed().await,
+            if self.listener.has_silent_member() {
+                let _timed_out = self.env.timeout(POLL_INTERVAL, self.listener.changed()).await;
+            } else {
+                self.listener.changed().await
             }
         })
     }

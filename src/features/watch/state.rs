@@ -73,9 +73,10 @@ impl Watches {
     pub(super) async fn serve(self: &Arc<Self>, caller: StoreId, request: &PollKeys) -> ChangedKeys {
         let Ok(bucket) = Bucket::new(&request.bucket) else { return ChangedKeys::default() };
         let wait = std::time::Duration::from_millis(request.wait_ms);
-        match request.merged {
-            true => self.poll_subscription(&bucket, request.after, wait).await.unwrap_or_default(),
-            false => self.poll_source(caller, &bucket, request).await.unwrap_or_default(),
+        if request.merged {
+            self.poll_subscription(&bucket, request.after, wait).await.unwrap_or_default()
+        } else {
+            self.poll_source(caller, &bucket, request).await.unwrap_or_default()
         }
     }
 
@@ -118,7 +119,9 @@ impl Watches {
 
     /// Frees the state of buckets that are no longer watched, and updates the gauges.
     pub(crate) fn maintain(&self) {
-        let (Self { sources, subscriptions, .. }, now, mut bytes) = (self, self.env.clock.now(), 0);
+        let Self { sources, subscriptions, .. } = self;
+        let now = self.env.clock.now();
+        let mut bytes = 0;
         sources.drop_idle(now);
         subscriptions.drop_idle(now);
         self.waiters.drop_idle(now);

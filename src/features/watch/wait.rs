@@ -36,7 +36,8 @@ impl Watches {
         wall: impl Fn() -> Wall,
         KeyWait { id, until, wait, options }: KeyWait,
     ) -> Result<Option<ReadAnswer>, Error> {
-        let (clock, breaks) = (&self.env.clock, |bug| self.env.buggify.breaks(bug));
+        let clock = &self.env.clock;
+        let breaks = |bug| self.env.buggify.breaks(bug);
         let deadline = clock.now() + wait;
         let _admitted = self.admit()?;
         let mut listener = self.waiters_of(&id.bucket)?.listen(&id.key);

@@ -116,10 +116,7 @@ impl AwaitedKeys {
     }
 
     async fn follow(self: Arc<Self>, link: Link) {
-        match link.member == self.me {
-            true => self.follow_self(link).await,
-            false => self.follow_owner(link).await,
-        }
+        if link.member == self.me { self.follow_self(link).await } else { self.follow_owner(link).await }
     }
 
     /// Follows this node's log, which needs no filter. Its reset wakes every waiter, also of a key that has moved.

@@ -21,7 +21,9 @@ pub(crate) trait BackupAdmin: Send + Sync {
     /// Reads from a file, which is named by its snapshot's ID, its member and its name.
     fn read<'a>(
         &'a self,
-        file: (&'a str, &'a str, &'a str),
+        id: &'a str,
+        member: &'a str,
+        file: &'a str,
         offset: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Bytes, Error>>;

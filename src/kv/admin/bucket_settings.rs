@@ -175,7 +175,8 @@ impl GossipedSettings {
         if self.id != other.id || self == other {
             return self.max(other).clone();
         }
-        let ((own, own_rails), (other, other_rails)) = (self.split(), other.split());
+        let (own, own_rails) = self.split();
+        let (other, other_rails) = other.split();
         own.max(other).append(own_rails.join(other_rails))
     }
 

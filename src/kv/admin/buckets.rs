@@ -86,7 +86,8 @@ impl BucketRules {
                 )));
             }
         }
-        let (value, object) = (self.max_value, self.max_object);
+        let value = self.max_value;
+        let object = self.max_object;
         if !(1..=LARGEST_OBJECT).contains(&value) {
             return Err(bad_parameter(format!("max_value must be 1 to {LARGEST_OBJECT} bytes, got {value}")));
         }

@@ -96,7 +96,8 @@ pub struct FaultView {
 
 impl fmt::Display for FaultView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (peer, ms) = (self.peer.as_deref().unwrap_or("all"), self.ms.unwrap_or_default());
+        let peer = self.peer.as_deref().unwrap_or("all");
+        let ms = self.ms.unwrap_or_default();
         match self.kind {
             FaultKind::Cut => write!(f, "cut off from {peer}"),
             FaultKind::Slow => write!(f, "{ms} ms delay to and from {peer}"),

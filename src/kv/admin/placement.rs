@@ -41,7 +41,8 @@ pub enum Overlap {
 }
 
 fn replicas_in(layout: &Layout, bucket: &Bucket) -> BTreeMap<String, u8> {
-    let (settings, tables) = (layout.settings(bucket), layout.spec().regions.iter());
+    let settings = layout.settings(bucket);
+    let tables = layout.spec().regions.iter();
     tables.map(|table| (table.region.clone(), settings.n_in(&table.region).min(table.width))).collect_map()
 }
 
@@ -64,7 +65,7 @@ impl Placement {
 impl Overlap {
     fn of(replicas: &[usize], rules: &BucketRules) -> Self {
         let regions = || 0..replicas.len();
-        let holds = |reader, writer| overlaps(replicas, (rules.r, reader), (rules.w, writer));
+        let holds = |reader, writer| overlaps(replicas, rules.r, reader, rules.w, writer);
         if rules.sloppy || replicas.is_empty() || !regions().all(|region| holds(region, region)) {
             return Self::Nowhere;
         }

@@ -201,7 +201,8 @@ pub fn quoted(word: &str) -> String {
 
 fn risk_views(risks: &Risks) -> Vec<RiskView> {
     let view = |code: &str, needs: &str| {
-        let (code, needs) = (code.to_owned(), needs.to_owned());
+        let code = code.to_owned();
+        let needs = needs.to_owned();
         move |short: &crate::protocol::ring::risk::ReplicaShortfall| RiskView {
             code: code.clone(),
             text: short.to_string(),
@@ -295,7 +296,8 @@ pub fn committable(
     plan: &Plan,
     request: CommitRequest,
 ) -> Result<(), Error> {
-    let (newest, next) = (view.chain.newest(), &plan.next);
+    let newest = view.chain.newest();
+    let next = &plan.next;
     if request.version != next.version() {
         let detail = format!(
             "this plan creates layout {}, but the request specifies version {}",
@@ -316,7 +318,8 @@ pub fn committable(
 /// Returns the error for a plan that is no longer based on the newest layout, `winner`.
 #[must_use]
 pub fn conflict(winner: &Layout, mine: &Layout) -> Error {
-    let (version, hash) = (winner.version(), winner.hash());
+    let version = winner.version();
+    let hash = winner.hash();
     let what = if version == mine.version() {
         format!("a different layout {version} was committed first")
     } else {

@@ -62,9 +62,10 @@ impl FromStr for WorkerCommand {
 #[must_use]
 pub fn unknown_worker(name: &str, known: &WorkersView) -> Error {
     let names: Vec<&str> = known.workers.iter().map(|worker| worker.name.as_str()).collect();
-    let available = match names.is_empty() {
-        true => "no worker has started on this node yet".to_owned(),
-        false => format!("this node's workers are {}", names.join(", ")),
+    let available = if names.is_empty() {
+        "no worker has started on this node yet".to_owned()
+    } else {
+        format!("this node's workers are {}", names.join(", "))
     };
     Error::refused(ErrorCode::NotKnown, format!("unknown worker {name:?}; {available}"))
 }

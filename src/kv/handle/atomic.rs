@@ -137,7 +137,7 @@ impl<C> BucketHandle<C> {
     async fn submit(&self, key: &str, mut request: WriteRequest) -> Result<WriteAnswer, HandleError> {
         request.options = self.overrides.write(self.write_defaults().await?);
         if request.is_delete() {
-            request.options.ttl = Lifetime::Unsaid;
+            request.options.ttl = Lifetime::UNSPECIFIED;
         }
         self.kv.submit(request).await.map_err(|error| match (error.code, error.outcome) {
             // With an unknown outcome, the condition may have failed because an earlier attempt was applied.

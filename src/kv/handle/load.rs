@@ -152,7 +152,7 @@ impl<'a, C: Codec> Call<'a, C> {
     /// backing bucket refuses it, so this never deletes stored data.
     async fn evict(&self, lookup: &Lookup<'_>, read: &CacheRead) -> bool {
         let Some(etag) = read.answer.etag.filter(|_| read.status.is_some()) else { return false };
-        let options = WriteOptions { ttl: Lifetime::Unsaid, ..lookup.write.clone() };
+        let options = WriteOptions { ttl: Lifetime::UNSPECIFIED, ..lookup.write.clone() };
         let delete = WriteRequest::delete(lookup.id.clone()).with_options(options);
         let delete = lookup.kv.submit(delete.with_condition(Condition::Version(etag.version())));
         let result = self.handle.cache_state.suspension.observe(&self.env, lookup.write.timeout, delete).await;

@@ -53,7 +53,8 @@ impl<C> BucketHandle<C> {
     /// ```
     pub async fn lock(&self, key: &str, ttl: Duration) -> Result<LockGuard, HandleError> {
         let lock = Lock::open(self, key, ttl).await?;
-        let (mut guard, mut attempts) = (lock.try_acquire().await?, 0);
+        let mut guard = lock.try_acquire().await?;
+        let mut attempts = 0;
         loop {
             if let Some(guard) = guard {
                 return Ok(guard);
@@ -245,9 +246,11 @@ impl Lock {
                 _ => return Err(error),
             },
         };
-        let (renewed_at, clock) = (watch::Sender::new(Some(sent)), Arc::clone(&self.env.clock));
+        let renewed_at = watch::Sender::new(Some(sent));
+        let clock = Arc::clone(&self.env.clock);
         let lease = Arc::new(Lease { renewed_at, duration: self.lease_duration, clock });
-        let ((release, stop), (report, released)) = (oneshot::channel(), oneshot::channel());
+        let (release, stop) = oneshot::channel();
+        let (report, released) = oneshot::channel();
         let holder = Holder { lock: self.clone(), id, version, lease: Arc::clone(&lease) };
         self.env.tasks.spawn(async move { drop(report.send(holder.run(stop).await)) });
         let guard = LockGuard { key: self.key.clone(), fencing_token: version, lease, release, released };
@@ -323,7 +326,8 @@ impl Holder {
     }
 
     async fn release(self) -> Result<(), HandleError> {
-        let (Lock { bucket, key, .. }, mut version) = (&self.lock, self.version);
+        let Lock { bucket, key, .. } = &self.lock;
+        let mut version = self.version;
         let mut result = bucket.compare_and_delete(key, version).await;
         for _ in 1..RELEASE_ATTEMPTS {
             let Err(HandleError::ConditionFailed { .. }) = result else { break };

@@ -98,7 +98,8 @@ impl<C: Codec> BucketHandle<C> {
         update: Update,
         context: Option<ContextToken>,
     ) -> Result<C::Item, HandleError> {
-        let (id, defaults) = (self.id(key)?, self.write_defaults().await?);
+        let id = self.id(key)?;
+        let defaults = self.write_defaults().await?;
         let mut options = WriteOptions { context, ..self.overrides.write(defaults) };
         if defaults.needs_context && update.removes() && options.context.is_none() {
             let read = uncached(options.w, self.overrides.read(defaults));

@@ -147,8 +147,10 @@ impl<C: Codec> BucketHandle<C> {
     /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
     /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
     pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
-        let (id, defaults) = (self.id(key)?, self.write_defaults().await?);
-        let (read, mut write) = (self.overrides.read(defaults), self.overrides.write(defaults));
+        let id = self.id(key)?;
+        let defaults = self.write_defaults().await?;
+        let read = self.overrides.read(defaults);
+        let mut write = self.overrides.write(defaults);
         // A handle tuned for fast reads must still see its acknowledged writes here.
         let level = if is_single_replica(read.r) { write.w } else { read.r };
         let found = self.kv.get(id.clone(), uncached(level, read)).await?;
@@ -308,7 +310,8 @@ impl<C> BucketHandle<C> {
     }
 
     async fn read(&self, key: &str) -> Result<ReadAnswer, HandleError> {
-        let (id, defaults) = (self.id(key)?, self.defaults().await?);
+        let id = self.id(key)?;
+        let defaults = self.defaults().await?;
         Ok(self.kv.get(id, self.overrides.read(defaults)).await?)
     }
 
@@ -347,7 +350,8 @@ impl<C> BucketHandle<C> {
 
     /// Writes a value, or a tombstone for `None`, over the key's current values.
     async fn replace(&self, key: &str, value: Option<Value>) -> Result<(), HandleError> {
-        let (id, defaults) = (self.id(key)?, self.write_defaults().await?);
+        let id = self.id(key)?;
+        let defaults = self.write_defaults().await?;
         let result = match self.write(id.clone(), value.clone(), defaults).await {
             // The bucket's settings have changed, or it is a cache whose backing bucket rejects blind writes.
             Err(error) if error.code == ErrorCode::ContextRequired && !defaults.needs_context => {

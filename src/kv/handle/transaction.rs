@@ -103,7 +103,8 @@ impl<C> BucketHandle<C> {
 impl<C: Codec> Transaction<C> {
     /// Returns the key's value, or the one that this transaction has written.
     pub async fn get(&self, key: &str) -> Result<Option<C::Item>, HandleError> {
-        let (bucket, id) = (&self.bucket, self.bucket.id(key)?);
+        let bucket = &self.bucket;
+        let id = self.bucket.id(key)?;
         let is_known = |state: &State| state.writes.contains_key(&id.key) || state.reads.contains_key(&id.key);
         if !is_known(&lock(&self.state)) {
             let options = ReadOptions { r: Level::Quorum, ..bucket.overrides.read(bucket.defaults().await?) };

@@ -27,7 +27,9 @@ where
     /// # Ok(()) }
     /// ```
     pub async fn watch(&self, key: &str) -> Result<Watch<Result<Option<C::Item>, HandleError>>, HandleError> {
-        let (id, read, key) = (self.id(key)?, self.overrides.read(self.defaults().await?), key.to_owned());
+        let id = self.id(key)?;
+        let read = self.overrides.read(self.defaults().await?);
+        let key = key.to_owned();
         let states = key_states(Arc::clone(&self.kv), id, uncached(read.r, read));
         Ok(Watch::new(
             states.map(move |answer| sole_value(&key, answer?)?.map(|bytes| Self::decode(&key, bytes)).transpose()),

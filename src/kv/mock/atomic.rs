@@ -46,7 +46,8 @@ impl MockKv {
 
     /// Evaluates a condition or patch on a cache entry, and stores the result as an ordinary write.
     pub(super) fn write_cache_entry(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        let (id, now) = (&request.id, state.wall);
+        let id = &request.id;
+        let now = state.wall;
         let object = state.objects.get(id).cloned().unwrap_or_default();
         let mut register = Register::default();
         register.version = etag_of(&object, now).version();
@@ -62,7 +63,7 @@ impl MockKv {
                 id,
                 object.context(),
             ))),
-            ttl: if applied.exists && applied.expires_at.is_none() { Lifetime::Forever } else { Lifetime::Unsaid },
+            ttl: if applied.exists && applied.expires_at.is_none() { Lifetime::Forever } else { Lifetime::UNSPECIFIED },
             return_body: request.options.return_body || request.patch.is_some(),
             ..request.options.clone()
         };

@@ -32,7 +32,8 @@ impl MockBuckets {
         has_data: bool,
     ) -> Result<(), Error> {
         let document = settings.as_object().cloned().unwrap_or_default();
-        let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
+        let spec = parse_spec(settings)?;
+        let (current, _) = self.settings(&bucket);
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let replicas = wanted.n_in_region.iter().map(|(_, n)| *n).fold(wanted.n, u8::max);
         let values = spec.values(&BucketRules::BUILT_IN, replicas.into())?;

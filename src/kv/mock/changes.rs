@@ -86,7 +86,9 @@ impl MockKv {
 
     fn change_page(&self, bucket: &Bucket, options: &ChangeOptions) -> Result<ChangePage, Error> {
         let mut state = self.state();
-        let (feed, head, expiries) = (state.buckets.feed(bucket), *state.log.head.borrow(), state.log.expiries);
+        let feed = state.buckets.feed(bucket);
+        let head = *state.log.head.borrow();
+        let expiries = state.log.expiries;
         let mut position = match &options.cursor {
             Some(cursor) if !cursor.is_now() => Position::parse(cursor, bucket, &options.prefix)?,
             start => {
@@ -101,7 +103,8 @@ impl MockKv {
         let in_scope = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
         let due = state.log.latest.iter().filter(|(id, sequence)| **sequence > position.after && in_scope(id));
         let mut due: BTreeMap<u64, ObjectId> = due.map(|(id, sequence)| (*sequence, id.clone())).collect_map();
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         while changes.len() < options.limit
             && bytes < LIST_BYTES
             && let Some((sequence, id)) = due.pop_first()

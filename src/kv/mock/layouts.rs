@@ -192,7 +192,8 @@ impl LayoutAdmin for MockLayouts {
         let mut known = self.lock();
         let plan = known.plan(request);
         let view = plan.map(|plan| {
-            let (view, now) = (plan_view(&plan), known.now);
+            let view = plan_view(&plan);
+            let now = known.now;
             known.plans.keep(now, plan);
             view
         });

@@ -18,7 +18,8 @@ impl MockKv {
         let WriteRequest { id, options, .. } = request;
         let blind_writes = if self.rules.reject_blind { BlindWrites::Reject } else { BlindWrites::Sibling };
         let rules = BucketRules { max_value: self.rules.max_value as u64, blind_writes, ..BucketRules::BUILT_IN };
-        let (command, counted) = (request.to_command(data_type, &rules)?, quorum_counts(options.w)?);
+        let command = request.to_command(data_type, &rules)?;
+        let counted = quorum_counts(options.w)?;
         self.floor(id, options.floor.as_ref())?;
         let context = options.context.as_ref().map(|token| open_context(&self.keys, id, token)).transpose()?;
         let context = context.map(|(_, context)| context);

@@ -24,7 +24,8 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
     let rules = mock.bucket_rules(&state, &request.bucket);
     let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window)?;
     state.wall = Wall(state.wall.0 + 1);
-    let (mut view, mut output) = (View::new(state.wall, Isolation::Lock), Ok(Default::default()));
+    let mut view = View::new(state.wall, Isolation::Lock);
+    let mut output = Ok(Default::default());
     loop {
         match view.next()? {
             Need::Run => {

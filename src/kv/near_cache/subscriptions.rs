@@ -72,7 +72,8 @@ impl Inner {
     /// Returns the subscription for a miss in a bucket, starting it if necessary, or `None` if there can be none.
     pub(super) fn subscribe(self: &Arc<Self>, bucket: &Bucket) -> Option<Arc<Subscription>> {
         let watch = self.source.as_watch().filter(|_| !self.max_staleness.is_zero())?;
-        let (mut running, now) = (self.subscriptions.lock(), self.clock.now());
+        let mut running = self.subscriptions.lock();
+        let now = self.clock.now();
         if let Some(running) = running.get_mut(bucket) {
             running.last_miss = now;
             return Some(Arc::clone(&running.subscription));
@@ -80,7 +81,8 @@ impl Inner {
         if running.len() >= MAX_SUBSCRIPTIONS {
             return None;
         }
-        let (subscription, stop) = (Arc::<Subscription>::default(), CancellationToken::new());
+        let subscription = Arc::<Subscription>::default();
+        let stop = CancellationToken::new();
         let entry =
             Running { subscription: Arc::clone(&subscription), last_miss: now, _stop: stop.clone().drop_guard() };
         running.insert(bucket.clone(), entry);
@@ -110,7 +112,9 @@ struct Task {
 impl Task {
     /// Polls until the cache is dropped or all entries of the bucket have expired.
     async fn run(&self, watch: &dyn WatchKv) -> Option<()> {
-        let (env, mut cursor, mut failures) = (watch.watch_env(), None, 0);
+        let env = watch.watch_env();
+        let mut cursor = None;
+        let mut failures = 0;
         loop {
             // A failed poll loses the cursor, so the subscription resumes with a reset.
             let pause = match watch.invalidations(self.bucket.clone(), cursor.take(), POLL_WAIT).await {
@@ -127,7 +131,8 @@ impl Task {
                             cache.invalidations.inc_by(cache.entries.remove(&id).is_some().into());
                         }
                     }
-                    (cursor, failures) = (Some(next), 0);
+                    cursor = Some(next);
+                    failures = 0;
                     BATCH_DELAY
                 }
                 Err(error) => {

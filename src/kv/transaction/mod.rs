@@ -24,7 +24,8 @@ pub(crate) const MAX_OPERATIONS: usize = 1024;
 /// use quorate::{Bucket, Condition, Key, Kv, MockKv};
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let (kv, users) = (MockKv::default(), Bucket::new("users")?);
+/// let kv = MockKv::default();
+/// let users = Bucket::new("users")?;
 /// kv.ensure_bucket(users.clone(), serde_json::json!({"mode": "linearizable"})).await?;
 /// let sign_up = TransactionRequest::new(users)
 ///     .require(Key::new("email/ada@example.com")?, Condition::Absent)
@@ -96,7 +97,9 @@ impl TransactionRequest {
     /// Creates an empty transaction with the default timeout.
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {
-        let (conditions, operations, timeout) = (Vec::new(), Vec::new(), WriteOptions::default().timeout);
+        let conditions = Vec::new();
+        let operations = Vec::new();
+        let timeout = WriteOptions::default().timeout;
         Self {
             bucket,
             conditions,
@@ -132,7 +135,7 @@ impl TransactionRequest {
     /// Adds a put with the bucket's time to live.
     #[must_use]
     pub fn put(self, key: Key, value: impl Into<Value>) -> Self {
-        self.then(key, KeyOperation::Put(value.into(), Lifetime::Unsaid))
+        self.then(key, KeyOperation::Put(value.into(), Lifetime::UNSPECIFIED))
     }
 
     /// Adds a delete.
@@ -144,7 +147,7 @@ impl TransactionRequest {
     /// Adds an increment that keeps the key's expiry.
     #[must_use]
     pub fn increment(self, key: Key, amount: i64) -> Self {
-        self.then(key, KeyOperation::Increment(amount, Lifetime::Unsaid))
+        self.then(key, KeyOperation::Increment(amount, Lifetime::UNSPECIFIED))
     }
 
     pub(crate) fn id(&self, key: &Key) -> ObjectId {

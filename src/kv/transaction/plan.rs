@@ -76,11 +76,13 @@ impl TransactionPlan {
     fn evaluate(&self, view: &mut View) -> Receipt {
         let mut receipt = Receipt { fingerprint: self.fingerprint.clone(), ..Receipt::default() };
         let conditions = self.conditions.iter().zip(0..).map(|step| (step, false));
-        let (mut size, pages) = (0, view.pages().clone());
+        let mut size = 0;
+        let pages = view.pages().clone();
         for (((id, operation), position), has_result) in
             conditions.chain(self.operations.iter().zip(0..).map(|step| (step, true)))
         {
-            let (version, now) = (view.version(id), view.now());
+            let version = view.version(id);
+            let now = view.now();
             match operation.apply(view.get(id), version, now, &pages) {
                 Ok((Change::Keep, _)) => {}
                 Ok((Change::Put(entry), _)) => view.set(id.clone(), Some(entry)),
@@ -123,10 +125,11 @@ impl TransactionPlan {
         let Some(rejection) = receipt.rejection.try_into().ok().and_then(Rejection::from_code) else {
             return Ok(TransactionAnswer { results, replayed: receipt.replayed });
         };
-        let (position, is_condition) = (receipt.position as usize, rejection == Rejection::ConditionFailed);
+        let position = receipt.position as usize;
+        let is_condition = rejection == Rejection::ConditionFailed;
         let (list, steps) = if is_condition { ("conditions", &self.conditions) } else { ("ops", &self.operations) };
-        let ((id, _), version) =
-            (steps.get(position).ok_or_else(damaged)?, results.first().and_then(|key| key.version));
+        let (id, _) = steps.get(position).ok_or_else(damaged)?;
+        let version = results.first().and_then(|key| key.version);
         let state =
             Applied { exists: version.is_some(), ..Applied::new(Err(rejection), version.unwrap_or_default(), None) };
         let error = at(list, position, rejection_error(id, rejection, &state));
@@ -149,7 +152,8 @@ impl Body for TransactionPlan {
         if self.first_attempt.is_some_and(|first| first.may_be_forgotten(view.now(), self.idempotency_window, None)) {
             return Err(Rejection::RetryTooOld);
         }
-        let (value, now) = (Bytes::from(self.evaluate(view).encode_to_vec()), view.now());
+        let value = Bytes::from(self.evaluate(view).encode_to_vec());
+        let now = view.now();
         let expires_at = Some(now + self.idempotency_window);
         view.set(id.clone(), Some(Entry { value: value.clone(), written_at: now, expires_at, ..Entry::default() }));
         Ok(value)
@@ -162,7 +166,9 @@ impl Body for TransactionPlan {
 
 /// The result has the value if `max_value` is given.
 fn result_of(view: &mut View, id: &ObjectId, max_value: Option<u64>) -> StoredResult {
-    let (pages, version, entry) = (view.pages().clone(), view.version(id), view.get(id));
+    let pages = view.pages().clone();
+    let version = view.version(id);
+    let entry = view.get(id);
     StoredResult {
         version: entry.map(|_| version.into()),
         entry: entry.zip(max_value).map(|(entry, max_value)| paged::assemble(entry, &pages, max_value).into()),

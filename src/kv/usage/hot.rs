@@ -170,7 +170,8 @@ impl HotSpots {
 
     /// Starts a new slot if that is due, and drops those that have left the window.
     pub(super) fn advance(&self, now: Mono) {
-        let (slots, number) = (&mut self.state.lock().slots, slot_of(now));
+        let slots = &mut self.state.lock().slots;
+        let number = slot_of(now);
         if slots.back().is_none_or(|slot| slot.number < number) {
             slots.retain(|slot| slot.number + SLOTS > number);
             slots.push_back(Slot { number, ..Slot::default() });
@@ -219,7 +220,8 @@ mod tests {
 
     #[test]
     fn key_with_a_tenth_of_the_traffic_is_first_among_a_million_others() {
-        let (hot, bucket) = (HotSpots::default(), Bucket::new("b").unwrap());
+        let hot = HotSpots::default();
+        let bucket = Bucket::new("b").unwrap();
         for other in 0..1_000_000_u32 {
             if other % 10_000 == 0 {
                 hot.advance(Mono(u64::from(other) * 59));
@@ -241,7 +243,8 @@ mod tests {
 
     #[test]
     fn few_requests_are_counted_exactly_and_forgotten_after_a_minute() {
-        let (hot, bucket) = (HotSpots::default(), Bucket::new("b").unwrap());
+        let hot = HotSpots::default();
+        let bucket = Bucket::new("b").unwrap();
         hot.advance(Mono(0));
         (0..300).for_each(|_| request(&hot, &bucket, b"a/b", 7));
         hot.advance(Mono(59_000_000));

@@ -187,9 +187,10 @@ impl Limiter {
         for limited in [Limited::Bucket, Limited::Token] {
             self.0[limited as usize].lock().retain(|name, state| {
                 let others = others(limited, name);
-                let own = match state.has_waiters() {
-                    true => state.shared.rebalance_with_waiters(now, &others),
-                    false => state.shared.rebalance(now, others.iter().sum()),
+                let own = if state.has_waiters() {
+                    state.shared.rebalance_with_waiters(now, &others)
+                } else {
+                    state.shared.rebalance(now, others.iter().sum())
                 };
                 demands.extend((own > 0.0).then(|| (limited, name.clone(), own)));
                 state.has_waiters() || !state.shared.is_idle()

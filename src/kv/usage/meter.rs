@@ -65,7 +65,8 @@ impl Meter {
         me: Arc<Hello>,
         slow_threshold: impl Fn() -> Duration + Send + Sync + 'static,
     ) -> Self {
-        let (hot, started) = (HotSpots::default(), env.clock.now());
+        let hot = HotSpots::default();
+        let started = env.clock.now();
         hot.advance(started);
         Self {
             env: env.clone(),
@@ -150,7 +151,8 @@ impl Meter {
         received: usize,
         took_us: Option<u64>,
     ) {
-        let (bucket, bytes) = (&request.bucket, (request.sent + received) as u64);
+        let bucket = &request.bucket;
+        let bytes = (request.sent + received) as u64;
         self.count(bucket, &Counted { requests: 1, effect: request.effect, verdict, bytes, took_us });
         if let Some(weight) = self.hot.draw(bytes) {
             let group = if let Target::Group(group) = &request.target { Some(&group[..]) } else { None };
@@ -230,7 +232,8 @@ impl Meter {
 
     /// Moves the latest counts into the window and the metrics. Call it a few times a second.
     pub(crate) fn collect(&self) {
-        let (now, table) = (self.env.clock.now(), self.table.load_full());
+        let now = self.env.clock.now();
+        let table = self.table.load_full();
         self.hot.advance(now);
         let named = table.buckets.iter().map(|(bucket, entry)| (bucket.as_str(), &*entry.counters));
         for (label, counters) in named.chain([(StoreMetrics::OTHERS, &self.others)]) {
@@ -248,7 +251,8 @@ impl Meter {
     /// Returns the time that the window covers, and the totals of each bucket that had requests in it.
     pub(crate) fn recent_requests(&self) -> (Duration, BTreeMap<String, RequestTotals>) {
         self.collect();
-        let (now, table) = (self.env.clock.now(), self.table.load_full());
+        let now = self.env.clock.now();
+        let table = self.table.load_full();
         let named = table.buckets.iter().map(|(bucket, entry)| (bucket.as_str(), &*entry.counters));
         let all = named.chain([(StoreMetrics::OTHERS, &self.others)]);
         let recent = all.filter_map(|(label, counters)| Some((label.to_owned(), counters.recent(now)?)));

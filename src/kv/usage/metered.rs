@@ -162,8 +162,10 @@ impl<'a> Metered<'a> {
     }
 
     fn log_if_slow(&self, ended: &Ended<'_>) {
-        let (Self { meter, request, client, .. }, now) = (self, self.ended.unwrap_or(self.began));
-        let (took, threshold) = (now.since(self.began), (meter.slow_threshold)());
+        let Self { meter, request, client, .. } = self;
+        let now = self.ended.unwrap_or(self.began);
+        let took = now.since(self.began);
+        let threshold = (meter.slow_threshold)();
         if threshold.is_zero() || took.saturating_sub(request.wait) < threshold {
             return;
         }

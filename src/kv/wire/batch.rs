@@ -318,7 +318,7 @@ impl OperationDocument {
                 document.w = Some(LevelValue::Text(options.w.to_string()));
                 document.durable = (options.durable > 0).then_some(options.durable);
                 document.sloppy = (options.sloppy || options.w != Level::Any).then_some(options.sloppy);
-                document.ttl = (options.ttl != Lifetime::Unsaid).then(|| options.ttl.to_string());
+                document.ttl = (options.ttl != Lifetime::UNSPECIFIED).then(|| options.ttl.to_string());
                 document.return_ = options.return_body.then(|| "body".to_owned());
                 document.context = options.context;
                 document.floor = options.floor;
@@ -530,7 +530,8 @@ mod tests {
 
     #[test]
     fn operations_round_trip_through_json() {
-        let (floor, context) = (Some(FloorToken("f".into())), Some(ContextToken("c".into())));
+        let floor = Some(FloorToken("f".into()));
+        let context = Some(ContextToken("c".into()));
         let write = WriteOptions {
             w: Level::All,
             durable: 2,
@@ -561,7 +562,7 @@ mod tests {
             Operation::Get(id(), ReadOptions::default()),
             Operation::Put(id(), value, write.clone()),
             Operation::Put(id(), Value::default(), any),
-            Operation::Delete(id(), WriteOptions { ttl: Lifetime::Unsaid, ..write }),
+            Operation::Delete(id(), WriteOptions { ttl: Lifetime::UNSPECIFIED, ..write }),
         ] {
             let json = serde_json::to_value(OperationDocument::of(operation.clone()).unwrap()).unwrap();
             for name in json.as_object().unwrap().keys() {

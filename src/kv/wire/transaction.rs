@@ -170,7 +170,8 @@ impl TransactionCondition {
 impl TransactionOperation {
     fn parse(self) -> Result<(Key, KeyOperation), Invalid> {
         let Self { op, key, key_b64, value, value_b64, content_type, meta, amount, ttl } = self;
-        let (is_put, is_increment) = (op == Verb::Put, op == Verb::Increment);
+        let is_put = op == Verb::Put;
+        let is_increment = op == Verb::Increment;
         let fields = [
             ("value", value.is_some() || value_b64.is_some(), is_put),
             ("content_type", content_type.is_some(), is_put),
@@ -198,9 +199,9 @@ impl TransactionOperation {
 
     fn of((key, operation): &(Key, KeyOperation)) -> Self {
         let (op, value, amount, ttl) = match operation {
-            KeyOperation::Get => (Verb::Get, None, None, Lifetime::Unsaid),
+            KeyOperation::Get => (Verb::Get, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Put(value, ttl) => (Verb::Put, Some(value), None, *ttl),
-            KeyOperation::Delete => (Verb::Delete, None, None, Lifetime::Unsaid),
+            KeyOperation::Delete => (Verb::Delete, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Increment(amount, ttl) => (Verb::Increment, None, Some(*amount), *ttl),
         };
         Self {
@@ -212,7 +213,7 @@ impl TransactionOperation {
             content_type: value.and_then(|value| value.content_type.clone()),
             meta: value.map(|value| value.meta.clone()).unwrap_or_default(),
             amount: amount.map(Some),
-            ttl: (ttl != Lifetime::Unsaid).then(|| ttl.to_string()),
+            ttl: (ttl != Lifetime::UNSPECIFIED).then(|| ttl.to_string()),
         }
     }
 }
@@ -248,7 +249,8 @@ impl From<TransactionAnswer> for TransactionResults {
             let text = value.as_ref().and_then(|value| std::str::from_utf8(&value.bytes).ok()).map(str::to_owned);
             let value_b64 = value.as_ref().filter(|_| text.is_none()).map(|value| to_base64(&value.bytes));
             let Value { content_type, meta, .. } = value.unwrap_or_default();
-            let (etag, expires_at) = (version.map(|version| version.to_string()), expires_at.map(date::rfc3339));
+            let etag = version.map(|version| version.to_string());
+            let expires_at = expires_at.map(date::rfc3339);
             TransactionResult { etag, value: text, value_b64, content_type, meta, expires_at }
         };
         Self { results: results.into_iter().map(result).collect(), replayed }

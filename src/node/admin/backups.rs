@@ -28,11 +28,13 @@ impl BackupAdmin for BackupRequests {
 
     fn read<'a>(
         &'a self,
-        file: (&'a str, &'a str, &'a str),
+        id: &'a str,
+        member: &'a str,
+        file: &'a str,
         offset: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
-        Box::pin(self.0.state.backups.read(file, offset, length))
+        Box::pin(self.0.state.backups.read(id, member, file, offset, length))
     }
 
     fn record_completion(&self, began: Wall) -> BoxFuture<'_, ()> {

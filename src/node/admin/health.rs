@@ -94,7 +94,8 @@ impl HealthCheck<'_> {
 
     /// Warns about stalled layout changes, members without partitions, and partitions with too few available replicas.
     fn check_layout_changes(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
-        let (view, newest) = (snapshot.view(), snapshot.newest());
+        let view = snapshot.view();
+        let newest = snapshot.newest();
         let up = self.node.peers.up();
         let is_up = |store| store == snapshot.me || up.is_up(store);
         let version = newest.version();
@@ -174,12 +175,13 @@ impl HealthCheck<'_> {
         let health = self.node.replica.health();
         let mine = !health.is_read_only() && !health.disk_space().is_below_reserve() && health.unsynced().is_empty();
         // Heartbeats do not report which partitions a peer is recovering, so exclude it from all.
-        let counts = |store| match store == snapshot.me {
-            true => mine,
-            false => {
+        let counts = |store| {
+            if store == snapshot.me {
+                mine
+            } else {
                 up.accepts_writes(store, true)
                     && !up.lacks_layout(store)
-                    && up.get(store).is_some_and(|peer| !peer.mood.in_doubt)
+                    && up.get(store).is_some_and(|peer| !peer.flags().needs_recovery())
             }
         };
         for layout in snapshot.chain.live() {
@@ -251,7 +253,8 @@ impl HealthCheck<'_> {
         if silent.is_empty() {
             return;
         }
-        let (mute, down) = (names(&|store| silent.contains(store)), names(&|store| !is_up(store)));
+        let mute = names(&|store| silent.contains(store));
+        let down = names(&|store| !is_up(store));
         let forgot = format!("the data directory of {mute} was rolled back and may have lost votes on layout changes");
         let short = stores().filter(|store| is_up(store) && !silent.contains(store)).count() <= deciders.len() / 2;
         match (short, down.is_empty()) {
@@ -389,7 +392,8 @@ impl HealthCheck<'_> {
     /// Warns about unreadable hints, and about hints that keep this node from leaving the cluster.
     fn check_hints(&self, list: &mut Warnings) {
         let hints = self.node.replica.hints();
-        let (owed, unreadable) = (hints.quorum_counted(), hints.unreadable());
+        let owed = hints.quorum_counted();
+        let unreadable = hints.unreadable();
         if unreadable > 0 {
             let text = format!(
                 "{unreadable} hints or ranges of hints were unreadable at startup, because the disk is damaged \
@@ -471,7 +475,7 @@ impl HealthCheck<'_> {
             list.0.extend(theirs.and_then(|theirs| labels::warning(member, theirs)));
             self.check_peer_flags(&member.name, status, list);
         }
-        if status.is_some_and(|status| status.mood.seedless) {
+        if status.is_some_and(|status| status.flags().seedless) {
             list.add("no_seeds", no_seeds_message(member));
         }
     }
@@ -479,7 +483,7 @@ impl HealthCheck<'_> {
     /// Warns about the conditions that a running peer reports in its heartbeats.
     fn check_peer_flags(&self, name: &str, status: &PeerStatus, list: &mut Warnings) {
         let PeerFlags { draining, read_only, deletes_only, mints_not: writes_blocked, in_doubt, pauses, .. } =
-            status.mood;
+            status.flags();
         if draining {
             let text = format!("{name} is drained or shutting down and rejects client requests");
             list.add_with_command("draining", text, &undrain_command(name));
@@ -517,7 +521,8 @@ impl HealthCheck<'_> {
 
     fn check_cluster(&self, layout: &Layout, list: &mut Warnings) {
         let config = &self.node.config;
-        let (seeds, address) = (&config.node.seeds, &config.node.peer_address);
+        let seeds = &config.node.seeds;
+        let address = &config.node.peer_address;
         let me = layout.member_by_store(self.node.replica.identity().store()).map(|index| layout.member(index));
         if let Some(me) = me.filter(|_| layout.members().len() > 1 && seedless(seeds, address)) {
             list.add("no_seeds", no_seeds_message(me));
@@ -577,7 +582,8 @@ fn check_degradation(layout: &Layout, up: &UpSet, list: &mut Warnings) {
 
 /// Warns while quorums still count a removed store, or use fewer replicas than the newest layout provides.
 fn check_redundancy(snapshot: &LayoutSnapshot, list: &mut Warnings) {
-    let (oldest, newest) = (&snapshot.chain.live()[0], snapshot.newest());
+    let oldest = &snapshot.chain.live()[0];
+    let newest = snapshot.newest();
     let is_lost = |member: &&Member| {
         snapshot.chain.removed_stores().contains(&member.store) && !oldest.partitions_of(member.store).is_empty()
     };

@@ -73,7 +73,8 @@ impl LayoutAdminState {
     /// the history shows only until the aborting layout completes.
     fn subscribe(manager: &LayoutManager, env: &Env) -> Arc<Mutex<Self>> {
         let state = Arc::<Mutex<Self>>::default();
-        let (shared, clock) = (Arc::clone(&state), env.clock.clone());
+        let shared = Arc::clone(&state);
+        let clock = env.clock.clone();
         manager.observe_history(move |snapshot| {
             shared.lock().observe(snapshot.view(), clock.now(), clock.wall());
         });
@@ -278,7 +279,8 @@ impl LayoutOperations {
     async fn abort(&self, request: AbortRequest) -> Result<LayoutChangeStarted, Error> {
         let AbortRequest { remove, force, accept_data_loss } = request;
         let plan = self.make_plan(PlanRequest { remove, abort: true, ..PlanRequest::default() })?;
-        let (version, idle) = (plan.next.version(), idle_members(&plan.next));
+        let version = plan.next.version();
+        let idle = idle_members(&plan.next);
         let mut started = self.propose(plan, CommitRequest { version, force, accept_data_loss }).await?;
         if !idle.is_empty() && self.node.auto_join.get() {
             let named: Vec<String> = idle.iter().map(|name| quoted(name)).collect();
@@ -322,7 +324,9 @@ impl LayoutOperations {
         self.observe_layouts();
         let (LayoutSummary { version, changes, since, .. }, complete) = self.state().last_change()?;
         let progress = self.with_progress(&snapshot, |view, observations| layout_view(view, observations, &[]));
-        let (done, total, waits_for) = (progress.done, progress.total, progress.waits_for);
+        let done = progress.done;
+        let total = progress.total;
+        let waits_for = progress.waits_for;
         Some(ChangeView { layout: version, changes, since, complete, done, total, waits_for })
     }
 
@@ -363,16 +367,20 @@ impl LayoutOperations {
         operation: impl FnOnce(ChainView<'_>, &PlanInputs<'_>) -> T,
     ) -> T {
         let candidates = self.candidates(snapshot);
-        let (up, gossip) = (self.node.peers.up(), self.node.gossiper.snapshot());
+        let up = self.node.peers.up();
+        let gossip = self.node.gossiper.snapshot();
         let bytes = self.partition_bytes(snapshot);
         let is_informed = |store: StoreId| {
             let node = snapshot.newest().member_by_store(store).map(|index| snapshot.newest().member(index).node);
             let metadata = node.and_then(|node| gossip.of(node)).and_then(|metadata| metadata.head.as_ref());
             metadata.map_or(0, |head| head.version)
         };
-        let doubtful = |store: StoreId| match store == snapshot.me {
-            true => !self.node.replica.health().unsynced().is_empty(),
-            false => up.get(store).is_some_and(|peer| peer.mood.in_doubt),
+        let doubtful = |store: StoreId| {
+            if store == snapshot.me {
+                !self.node.replica.health().unsynced().is_empty()
+            } else {
+                up.get(store).is_some_and(|peer| peer.flags().needs_recovery())
+            }
         };
         let members = snapshot.newest().members().iter().map(|member| member.store);
         let unsynced: BTreeSet<StoreId> = members.filter(|store| doubtful(*store)).collect();
@@ -391,15 +399,19 @@ impl LayoutOperations {
     /// Returns the members that report being ineligible to vote on the next layout. Returns none just after a member
     /// goes down: its last reply may have restored a peer's eligibility, and that takes time to propagate.
     pub(super) fn ineligible_voters(&self, snapshot: &LayoutSnapshot) -> BTreeSet<StoreId> {
-        let (up, now) = (self.node.peers.up(), self.node.env.clock.now());
+        let up = self.node.peers.up();
+        let now = self.node.env.clock.now();
         let just_gone =
             |store| up.get(store).is_some_and(|peer| !peer.up && now.since(peer.since) < FLAG_PROPAGATION_TIME);
         if snapshot.newest().members().iter().any(|member| just_gone(member.store)) {
             return BTreeSet::new();
         }
-        let is_silent = |store: &StoreId| match *store == snapshot.me {
-            true => self.node.layout_manager.is_voting_suspended(),
-            false => up.get(*store).is_some_and(|peer| peer.mood.silent),
+        let is_silent = |store: &StoreId| {
+            if *store == snapshot.me {
+                self.node.layout_manager.is_voting_suspended()
+            } else {
+                up.get(*store).is_some_and(|peer| peer.flags().cannot_vote())
+            }
         };
         snapshot.newest().members().iter().map(|member| member.store).filter(is_silent).collect()
     }

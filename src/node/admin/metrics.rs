@@ -51,7 +51,8 @@ fn update_storage_metrics(node: &NodeState) {
         .uncounted_partitions
         .set(node.replica.uncounted_partitions().len().try_into().unwrap_or(i64::MAX));
     if let Some(stats) = node.replica.storage().figures() {
-        let (metrics, number) = (&node.metrics.store, |n: u64| i64::try_from(n).unwrap_or(i64::MAX));
+        let metrics = &node.metrics.store;
+        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         metrics.tables.set(number(stats.tables));
         metrics.buffers.set(number(stats.buffers));
         metrics.cached.set(number(stats.cached));
@@ -63,7 +64,8 @@ fn update_storage_metrics(node: &NodeState) {
 }
 
 fn update_security_metrics(node: &NodeState) {
-    let (metrics, policy) = (&node.metrics.security, node.security.policy());
+    let metrics = &node.metrics.security;
+    let policy = node.security.policy();
     #[cfg(feature = "tls")]
     let expiry = policy.tls.as_ref().map_or(0, |tls| tls.expires_at());
     #[cfg(not(feature = "tls"))]

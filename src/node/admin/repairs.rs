@@ -174,7 +174,8 @@ impl RepairOperations {
         let Workers { recovery, .. } = workers;
         let node = &self.node;
         let clock = &node.env.clock;
-        let (before, began) = (recovery.given_up.load(Ordering::Relaxed), clock.wall());
+        let before = recovery.given_up.load(Ordering::Relaxed);
+        let began = clock.wall();
         let accepted = recovery.accept_loss(partition);
         let worker = node.worker_registry.named("mending");
         worker.iter().for_each(Worker::run);
@@ -186,21 +187,23 @@ impl RepairOperations {
         while (left() > 0 || unsynced()) && clock.now() < until && !paused() {
             clock.sleep(POLL_INTERVAL).await;
         }
-        let (left, unsynced) = (left(), unsynced());
+        let left = left();
+        let unsynced = unsynced();
         drop(accepted);
         let error = || worker.as_ref().and_then(|worker| worker.log().error).filter(|(_, at)| *at >= began);
-        let reason = (left > 0 || unsynced).then(|| match paused() {
-            true => {
+        let reason = (left > 0 || unsynced).then(|| {
+            if paused() {
                 let node = &node.config.node.name;
                 format!(
                     "the recovery worker is paused on {node}; run `quorate workers resume mending`, then run \
                      the repair again"
                 )
+            } else {
+                error().map_or_else(
+                    || "not all other owners have been queried yet; run the repair again".to_owned(),
+                    |(reason, _)| format!("{reason}; fix that, then run the repair again"),
+                )
             }
-            false => error().map_or_else(
-                || "not all other owners have been queried yet; run the repair again".to_owned(),
-                |(reason, _)| format!("{reason}; fix that, then run the repair again"),
-            ),
         });
         let reason = reason.map(|reason| match left {
             0 => format!("partition {partition} is not synced yet: {reason}"),

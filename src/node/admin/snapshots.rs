@@ -49,16 +49,20 @@ impl SnapshotOperation {
 
     fn view(&self) -> OperationView {
         let state = self.state();
-        let (id, base) = (self.id.clone(), OperationView::default());
+        let id = self.id.clone();
+        let base = OperationView::default();
         match &state.outcome {
             Some(Ok(manifest)) => {
                 let all = manifest.members.iter().map(|member| member.name.clone()).collect();
-                let (state, total) = ("done".to_owned(), STEPS * manifest.members.len() as u64);
+                let state = "done".to_owned();
+                let total = STEPS * manifest.members.len() as u64;
                 OperationView { id, state, done: total, total, snapshot: Some(view(manifest, &all)), ..base }
             }
             Some(Err(reason)) => OperationView { id, state: "failed".into(), error: Some(reason.clone()), ..base },
             None => {
-                let (mut done, mut total, mut error) = (0, 0, None);
+                let mut done = 0;
+                let mut total = 0;
+                let mut error = None;
                 if let Some(made) = state.progress {
                     total = STEPS * made.members;
                     match made.step {
@@ -166,7 +170,8 @@ impl SnapshotOperations {
             }
             history.push_back(Arc::clone(&operation));
         }
-        let (id, name) = (operation.id.clone(), operation.name.clone());
+        let id = operation.id.clone();
+        let name = operation.name.clone();
         node.env.tasks.spawn(async move {
             let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
             let ended = snapshots.make_with(&operation.name, required, &operation.cancel, &report_progress).await;

@@ -9,7 +9,8 @@ pub(super) fn summarize_staleness(node: &NodeState) -> StalenessView {
     let mut levels = BTreeMap::new();
     for samples in node.metrics.staleness.levels.iter().filter(|samples| samples.sampled.get() > 0) {
         // Load `sampled` last, because a concurrent check increments it first.
-        let (stale, incomplete) = (samples.stale.get(), samples.incomplete.get());
+        let stale = samples.stale.get();
+        let incomplete = samples.incomplete.get();
         levels.insert(samples.level.to_owned(), StalenessCounts::new(samples.sampled.get(), stale, incomplete));
     }
     StalenessView {

@@ -38,7 +38,8 @@ impl Catalog {
     /// Returns the request defaults and limits that apply unless a bucket overrides them.
     pub(crate) fn default_rules(&self) -> BucketRules {
         let config = self.node.current_config.load();
-        let (cluster, node) = (&config.cluster, &config.node);
+        let cluster = &config.cluster;
+        let node = &config.node;
         BucketRules {
             ttl: None,
             r: cluster.r,

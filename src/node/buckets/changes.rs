@@ -67,7 +67,8 @@ impl BucketChanges {
         check: Option<&EmptinessCheck<'_>>,
         make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
     ) -> Result<Option<Layout>, Error> {
-        let (clock, layout_manager) = (&self.node.env.clock, &self.node.layout_manager);
+        let clock = &self.node.env.clock;
+        let layout_manager = &self.node.layout_manager;
         let left = || deadline.since(clock.now());
         let overtake_at = clock.now() + (left() / 2).min(OVERTAKE_AFTER);
         let mut turn = None;
@@ -142,7 +143,9 @@ impl BucketChanges {
 
     /// Waits until all members with a working disk use the newest layout, or until the deadline.
     pub(super) async fn wait_for_layout_acks(&self, deadline: Mono) {
-        let (clock, layout_manager, peers) = (&self.node.env.clock, &self.node.layout_manager, &self.node.peers);
+        let clock = &self.node.env.clock;
+        let layout_manager = &self.node.layout_manager;
+        let peers = &self.node.peers;
         let mut version = None;
         while clock.now() < deadline {
             let Some(snapshot) = layout_manager.snapshot() else { return };
@@ -251,7 +254,8 @@ impl BucketChanges {
                 .map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(bucket);
-            let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
+            let values = spec.values(&defaults, chained.replicas_in(after))?;
+            let kept = chained.effective_n(after);
             if let Some(setting) = spec.newer_setting(current)? {
                 // A node may have joined since the first check.
                 check_members_support(&self.node, &setting, releases::SPECIAL_MODES, newest)?;

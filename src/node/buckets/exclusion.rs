@@ -60,9 +60,10 @@ impl Shortcut {
         if !starts_generation && after.kind().special_mode().is_some() {
             return Self::None;
         }
-        let is_at_rest = match starts_generation {
-            true => keeps_owners,
-            false => newest.grid().partitions().all(|partition| snapshot.chain.keeps_replicas(partition, Some(bucket))),
+        let is_at_rest = if starts_generation {
+            keeps_owners
+        } else {
+            newest.grid().partitions().all(|partition| snapshot.chain.keeps_replicas(partition, Some(bucket)))
         };
         let release = if excludes { releases::EXCLUDED_REGIONS } else { releases::EMPTY_BUCKET_MOVES };
         match check_members_support(node, "", release, newest) {
@@ -108,7 +109,8 @@ pub(super) async fn wait_until_in_effect(
     let deadline = deadline.min(node.env.clock.now() + MAX_WAIT);
     loop {
         let Some(snapshot) = node.layout_manager.snapshot() else { return Vec::new() };
-        let (view, up) = (snapshot.view(), node.peers.up());
+        let view = snapshot.view();
+        let up = node.peers.up();
         // That can take hours. The bucket's placement lists the regions that are written meanwhile.
         if !view.movers(layout).all.is_empty() {
             return Vec::new();

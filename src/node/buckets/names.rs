@@ -29,7 +29,8 @@ pub(crate) fn serve(context: &NodeContext) {
 async fn local_names(env: &Env, replica: &Replica, layout: &Layout, timeout: Duration) -> BucketNamesReply {
     // Leave time for the reply to arrive.
     let deadline = env.clock.now() + timeout / 4 * 3;
-    let (mut names, mut next) = (BTreeSet::new(), Some(Vec::new()));
+    let mut names = BTreeSet::new();
+    let mut next = Some(Vec::new());
     while names.len() < MAX_NAMES
         && env.clock.now() < deadline
         && let Some(from) = next.clone()

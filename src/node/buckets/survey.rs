@@ -102,10 +102,12 @@ async fn fence_if_empty(
     }
     WriteFences(&context.layout_manager).raise(request.id, bucket, layout.version()).await?;
     let is_synced = context.replica.health().unsynced().is_empty();
-    Ok(match has_values().await? {
-        true => Report::HasValues,
-        false if is_synced => Report::Empty,
-        false => Report::Unknown,
+    Ok(if has_values().await? {
+        Report::HasValues
+    } else if is_synced {
+        Report::Empty
+    } else {
+        Report::Unknown
     })
 }
 

@@ -28,7 +28,8 @@ impl Inspector {
             let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let (partition, settings) = (layout.partition_of(&id.bucket, &id.key), layout.settings(&id.bucket));
+        let partition = layout.partition_of(&id.bucket, &id.key);
+        let settings = layout.settings(&id.bucket);
         let home = layout.region_of(self.replica.identity().store()).unwrap_or_default();
         let owners = layout.preference_list(home, partition, settings);
         let copies = owners.into_iter().map(|owner| self.copy_of(layout.member(owner), &layout, &id, timeout));
@@ -74,9 +75,9 @@ impl Inspector {
             return Err(CopyState::Unreachable);
         }
         let target = Target { bucket: id.bucket.to_string(), generation, key: id.key.as_bytes().clone() };
-        let read = RequestBody::Read(Read { target, have: None, to_mend: true });
+        let read = RequestBody::Read(Read::for_recovery(target, None));
         let reply = self.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;
-        match reply.tell {
+        match reply.into_body() {
             Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Nothing => Err(CopyState::Missing),
             Some(ReplyBody::Copy(copy)) => copy.record.ok_or(CopyState::Failed),
             _ => Err(CopyState::Failed),

@@ -44,13 +44,15 @@ impl Inspector {
     }
 
     async fn entry_of(&self, member: &Member, own_report: &impl Fn() -> NodeReport, timeout: Duration) -> NodeEntry {
-        let (name, peers) = (member.name.clone(), &self.peers);
+        let name = member.name.clone();
+        let peers = &self.peers;
         if member.store == self.replica.identity().store() {
             return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(own_report()) };
         }
-        let reply = match peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
-            true => peers.send(member.store, &ReportRequest {}, timeout).await.ok(),
-            false => None,
+        let reply = if peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
+            peers.send(member.store, &ReportRequest {}, timeout).await.ok()
+        } else {
+            None
         };
         let version = self.gossiper.snapshot().of(member.node).and_then(|metadata| metadata.software.clone());
         NodeEntry { name, version, report: reply.and_then(|reply| serde_json::from_slice(&reply.json).ok()) }
@@ -108,7 +110,8 @@ impl<'a> Samples<'a> {
 
     /// Adds up the counters and histograms of all consistency levels. `kind` is `read` or `write`.
     fn requests(&self, kind: &str) -> RequestCounts {
-        let (counter, histogram) = (format!("{kind}s_total"), format!("{kind}_duration_seconds_bucket"));
+        let counter = format!("{kind}s_total");
+        let histogram = format!("{kind}_duration_seconds_bucket");
         let mut latency: Vec<LatencyBucket> = Vec::new();
         for &(_, labels, count) in self.0.iter().filter(|(name, ..)| *name == histogram) {
             let bound = labels.split_once("le=\"").and_then(|(_, rest)| rest.split('"').next()?.parse::<f64>().ok());

@@ -21,7 +21,8 @@ impl Availability for Node {
 
     fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
         let Some(snapshot) = self.services().state.layout_manager.snapshot() else { return false };
-        let (layout, up) = (snapshot.view().read_layout(), self.services().state.peers.up());
+        let layout = snapshot.view().read_layout();
+        let up = self.services().state.peers.up();
         let members_up = layout.members().iter().filter(|member| up.is_up(member.store)).count();
         if members_up == layout.members().len() || level == Level::Any {
             return true;

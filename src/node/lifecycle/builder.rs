@@ -87,7 +87,9 @@ impl Builder {
     /// continue. Without a budget, the in-memory store has no limit.
     #[must_use]
     pub fn memory(mut self, bytes: usize) -> Self {
-        let (shares, node, options) = (MemoryShares::of(bytes), Config::default().node, NodeOptions::default());
+        let shares = MemoryShares::of(bytes);
+        let node = Config::default().node;
+        let options = NodeOptions::default();
         let cache_size = if self.fixed_cache_size { self.options.cache.size } else { shares.cache_buckets };
         for (size, default, share) in [
             (&mut self.config.node.block_cache, node.block_cache, shares.blocks),
@@ -113,7 +115,8 @@ impl Builder {
     /// Sets the bytes of memory that all cache buckets share on this node. The default is 256 MiB.
     #[must_use]
     pub fn cache_size(mut self, bytes: usize) -> Self {
-        (self.options.cache.size, self.fixed_cache_size) = (bytes, true);
+        self.options.cache.size = bytes;
+        self.fixed_cache_size = true;
         self
     }
 
@@ -244,8 +247,9 @@ impl Builder {
         ca_file: impl Into<PathBuf>,
     ) -> Self {
         let tls = &mut self.options.tls;
-        (tls.cert_file, tls.key_file, tls.ca_file) =
-            (Some(cert_file.into()), Some(key_file.into()), Some(ca_file.into()));
+        tls.cert_file = Some(cert_file.into());
+        tls.key_file = Some(key_file.into());
+        tls.ca_file = Some(ca_file.into());
         self
     }
 
@@ -574,7 +578,8 @@ mod tests {
 
     #[test]
     fn explicit_cache_size_wins_over_the_memory_budget() {
-        let (budget, default) = (1 << 30, NodeOptions::default().cache.size);
+        let budget = 1 << 30;
+        let default = NodeOptions::default().cache.size;
         assert_eq!(Node::builder().memory(budget).options.cache.size, MemoryShares::of(budget).cache_buckets);
         assert_eq!(Node::builder().cache_size(default).memory(budget).options.cache.size, default);
         assert_eq!(Node::builder().memory(budget).cache_size(default).options.cache.size, default);

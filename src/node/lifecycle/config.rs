@@ -256,7 +256,9 @@ fn check_duration(entry: &'static str, time: Duration, range: &RangeInclusive<Du
 
 impl ClusterConfig {
     fn check(&self) -> Result<(), ConfigError> {
-        let (q, max, n) = (self.partitions, self.replicas_max, self.n);
+        let q = self.partitions;
+        let max = self.replicas_max;
+        let n = self.n;
         let plain = (1..=LONGEST_LABEL).contains(&self.name.len()) && !self.name.chars().any(char::is_control);
         ensure(plain, "cluster.name", || format!("must be 1 to {LONGEST_LABEL} bytes without control characters"))?;
         ensure(q.is_power_of_two() && q <= 65_536, "cluster.partitions", || {
@@ -314,7 +316,8 @@ impl NodeConfig {
         ensure(blocks >= SMALLEST_BLOCK_CACHE, "node.cache.blocks", || {
             format!("must be at least {SMALLEST_BLOCK_CACHE}B to fit the indexes of a small store, got {blocks}B")
         })?;
-        let (value, object) = (self.max_value, self.max_object);
+        let value = self.max_value;
+        let object = self.max_object;
         ensure(value >= 1, "node.limits.max_value", || "must be at least 1B, got 0B".into())?;
         ensure(object <= LARGEST_OBJECT, "node.limits.max_object", || {
             format!("must be at most {LARGEST_OBJECT}B to fit in a peer message, got {object}B")
@@ -408,7 +411,8 @@ mod tests {
     #[test]
     fn each_cluster_setting_affects_either_the_safety_hash_or_the_defaults() {
         type Changes = fn(&mut ClusterConfig);
-        let (mut safety, mut preference) = (0, 0);
+        let mut safety = 0;
+        let mut preference = 0;
         let changes: [Changes; 8] = [
             |c| c.partitions = 16,
             |c| c.replicas_max = 3,

@@ -77,7 +77,8 @@ pub(crate) fn begin(node: &NodeState) {
 /// outcome and cannot be retried. Nothing is forwarded while every member owns every key.
 pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline: Mono) {
     let (env, Some(snapshot)) = (&node.env, node.layout_manager.snapshot()) else { return };
-    let (layout, spec) = (snapshot.newest(), snapshot.newest().spec());
+    let layout = snapshot.newest();
+    let spec = snapshot.newest().spec();
     let mut buckets = spec.buckets.values().chain([&spec.default_bucket]);
     let has_non_owners = snapshot.chain.live().len() > 1
         || buckets.any(|settings| settings.effective_n(layout) < layout.members().len());

@@ -18,9 +18,11 @@ const BUSY_FOR: Duration = Duration::from_secs(5);
 /// Periodically updates the heartbeat flags, layout progress and usage.
 pub(super) async fn run(services: Arc<NodeServices>) {
     let node = &services.state;
-    let (mut answered, mut busy_until) = (0, node.env.clock.now());
+    let mut answered = 0;
+    let mut busy_until = node.env.clock.now();
     loop {
-        let (now, all) = (node.env.clock.now(), node.metrics.reads.all() + node.metrics.writes.all());
+        let now = node.env.clock.now();
+        let all = node.metrics.reads.all() + node.metrics.writes.all();
         if all - answered >= BUSY_THRESHOLD {
             busy_until = now + BUSY_FOR;
         }

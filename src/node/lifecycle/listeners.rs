@@ -41,7 +41,8 @@ pub(crate) struct ListenerConfig {
 impl ListenerConfig {
     /// Binds the addresses. Called before the node starts, so that a bad address fails before any data is touched.
     pub(super) async fn bind(self, redis: Option<&str>) -> Result<BoundListeners, StartError> {
-        let (client, admin) = (bind(self.client.as_deref()).await?, bind(self.admin.as_deref()).await?);
+        let client = bind(self.client.as_deref()).await?;
+        let admin = bind(self.admin.as_deref()).await?;
         Ok(BoundListeners { config: self, client, admin, redis: bind(redis).await? })
     }
 }
@@ -93,7 +94,9 @@ impl BoundListeners {
         let spare = node.services().state.fleet.as_ref().and_then(|_| {
             self.try_clone().inspect_err(|error| warn!(%error, "this node's listeners will not survive a rejoin")).ok()
         });
-        let (env, metrics, cluster) = (&services.state.env, node.metrics(), &node.config().cluster);
+        let env = &services.state.env;
+        let metrics = node.metrics();
+        let cluster = &node.config().cluster;
         let max_value = node.config().node.max_value;
         let listeners = services.listeners.get_or_init(|| Listeners {
             client_addr: self.client_addr(),
@@ -116,7 +119,8 @@ impl BoundListeners {
                 admin,
             ));
         }
-        let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
+        let kv = Arc::new(node.clone());
+        let view = Arc::new(node.clone());
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = api.with_backups(Arc::new(BackupRequests(Arc::clone(&services))));
         let api = api.with_usage(Arc::clone(&node.services().state.usage) as _);
@@ -132,17 +136,20 @@ impl BoundListeners {
             (self.admin, admin_routes, Connections::new(), listeners.admins.clone()),
         ] {
             let Some(socket) = socket else { continue };
-            let (socket, stop) = (TcpSocket::new(socket, env.clone()), listeners.stop.clone());
+            let socket = TcpSocket::new(socket, env.clone());
+            let stop = listeners.stop.clone();
             listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
         }
         #[cfg(feature = "redis")]
         if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
-            let (options, requests) = (&node.options().redis, listeners.requests.clone());
+            let options = &node.options().redis;
+            let requests = listeners.requests.clone();
             let server = RedisServer::start(
                 redis_services(node),
                 options,
                 requests,
-                (Arc::clone(&api.bodies), Arc::clone(&listeners.responses)),
+                Arc::clone(&api.bodies),
+                Arc::clone(&listeners.responses),
                 Arc::clone(metrics),
                 env.clone(),
             );

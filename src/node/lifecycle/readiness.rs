@@ -318,8 +318,11 @@ impl ReadinessMonitor {
         snapshot: &'a LayoutSnapshot,
         serving_since: Mono,
     ) -> Result<Vec<&'a Member>, Obstacle> {
-        let (peers, now) = (&self.node.peers, self.node.env.clock.now());
-        let (up, members, mut missing) = (peers.up(), snapshot.newest().members(), Vec::new());
+        let peers = &self.node.peers;
+        let now = self.node.env.clock.now();
+        let up = peers.up();
+        let members = snapshot.newest().members();
+        let mut missing = Vec::new();
         let has_grace = !self.breaks(bugs::READY_WITHOUT_CONTACT_GRACE);
         for member in members.iter().filter(|member| member.store != snapshot.me) {
             let Some(status) = up.get(member.store) else { return Err(Obstacle::NoContact(member.name.clone())) };
@@ -328,7 +331,7 @@ impl ReadinessMonitor {
                 continue;
             }
             // A process that cannot finish its startup answers heartbeats with this flag, but sends none.
-            if status.up && !status.mood.mints_not {
+            if status.up && !status.flags().blocks_writes() {
                 return Err(Obstacle::NotCounted(member.name.clone()));
             }
             if has_grace && now.since(status.since) < CONTACT_GRACE {
@@ -359,7 +362,8 @@ impl ReadinessMonitor {
     /// Checks that this node can vote on replacing another, and that the layout that made it a voter is complete. The
     /// layouts that lack this node are then dropped. A change that moves data is not awaited, because it can take hours.
     fn check_voting(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
-        let (live, newest) = (snapshot.chain.live(), snapshot.newest());
+        let live = snapshot.chain.live();
+        let newest = snapshot.newest();
         if self.breaks(bugs::READY_BEFORE_VOTING) || self.breaks(bugs::READY_WHILE_REBUILDING) {
             Ok(())
         } else if !snapshot.is_voter() || self.node.layout_manager.is_voting_suspended() {
@@ -373,8 +377,10 @@ impl ReadinessMonitor {
 
     /// Returns whether every partition has a read quorum without this node, including one in its region.
     fn can_serve_from_other_replicas(&self, snapshot: &LayoutSnapshot) -> bool {
-        let (up, oldest) = (self.node.peers.up(), &snapshot.chain.live()[0]);
-        let counts = |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.mood.in_doubt);
+        let up = self.node.peers.up();
+        let oldest = &snapshot.chain.live()[0];
+        let counts =
+            |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.flags().needs_recovery());
         let home = snapshot.region();
         let shortfalls = unavailable_partitions(oldest, counts);
         oldest.regions().any(|region| region == home)

@@ -19,16 +19,23 @@ impl Config {
         if self.cluster.secrets.is_empty() == wanted.cluster.secrets.is_empty() {
             self.cluster.secrets.clone_from(&wanted.cluster.secrets);
         }
-        let (node, wanted) = (&mut self.node, &wanted.node);
+        let node = &mut self.node;
+        let wanted = &wanted.node;
         node.disk_reserve = wanted.disk_reserve;
-        (node.max_value, node.max_object) = (wanted.max_value, wanted.max_object);
-        (node.max_siblings, node.max_operations) = (wanted.max_siblings, wanted.max_operations);
+        node.max_value = wanted.max_value;
+        node.max_object = wanted.max_object;
+        node.max_siblings = wanted.max_siblings;
+        node.max_operations = wanted.max_operations;
         node.transfer_rate = wanted.transfer_rate;
-        (node.max_hint_bytes, node.hint_window, node.hint_rate) =
-            (wanted.max_hint_bytes, wanted.hint_window, wanted.hint_rate);
-        (node.repair_interval, node.repair_rate) = (wanted.repair_interval, wanted.repair_rate);
-        (node.scrub_interval, node.scrub_rate) = (wanted.scrub_interval, wanted.scrub_rate);
-        (node.auto_join, node.slow) = (wanted.auto_join, wanted.slow);
+        node.max_hint_bytes = wanted.max_hint_bytes;
+        node.hint_window = wanted.hint_window;
+        node.hint_rate = wanted.hint_rate;
+        node.repair_interval = wanted.repair_interval;
+        node.repair_rate = wanted.repair_rate;
+        node.scrub_interval = wanted.scrub_interval;
+        node.scrub_rate = wanted.scrub_rate;
+        node.auto_join = wanted.auto_join;
+        node.slow = wanted.slow;
     }
 }
 
@@ -58,7 +65,8 @@ impl Reloader {
              every node, then move it to the first";
             return Err(ConfigError::new("cluster.secret_file", problem));
         }
-        let (changed, node) = (*secrets != current_secrets, next.node.clone());
+        let changed = *secrets != current_secrets;
+        let node = next.node.clone();
         self.node.current_config.store(Arc::new(next));
         if changed {
             let config = self.node.current_config.load();
@@ -157,7 +165,8 @@ mod tests {
     #[tokio::test]
     async fn new_secret_must_be_accepted_before_it_can_sign() {
         let secret = |text: &str| text.as_bytes().to_vec();
-        let (old, new) = (secret("the secret until now"), secret("the secret from now on"));
+        let old = secret("the secret until now");
+        let new = secret("the secret from now on");
         let mut config = Config::default();
         config.cluster.secrets = vec![old.clone()];
         let node = Node::builder().config(config.clone()).peer_listen("127.0.0.1:0").start().await.unwrap();

@@ -52,7 +52,8 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     check_owner(&data_dir.join(STORE))?;
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
-    let (staging, finished) = (data_dir.join(STAGING_DIR), data_dir.join(SALVAGED));
+    let staging = data_dir.join(STAGING_DIR);
+    let finished = data_dir.join(SALVAGED);
     remove_if_present(&staging)?;
     remove_if_present(&finished)?;
     check_space(&*source)?;
@@ -109,7 +110,8 @@ fn build_copy(
 fn install(data_dir: &Path) -> Result<PathBuf, StorageError> {
     let numbered = |number: u32| data_dir.join(format!("{STORE}.damaged-{number}"));
     let taken = (1..u32::MAX).take_while(|number| numbered(*number).exists()).last();
-    let (store, original) = (data_dir.join(STORE), numbered(taken.unwrap_or(0) + 1));
+    let store = data_dir.join(STORE);
+    let original = numbered(taken.unwrap_or(0) + 1);
     sync(data_dir)?;
     with_path(&store, fs::rename(&store, &original))?;
     with_path(&store, fs::rename(data_dir.join(SALVAGED), &store))?;

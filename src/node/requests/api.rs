@@ -189,11 +189,12 @@ impl AtomicKv for Node {
 
     fn with_pages<'a>(
         &'a self,
-        request: (&'a Bucket, Duration),
+        bucket: &'a Bucket,
+        timeout: Duration,
         is_heavy: bool,
         evaluate: &'a mut (dyn FnMut(&Pages) + Send),
     ) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.services().state.collections.with_pages(request, is_heavy, evaluate).await })
+        Box::pin(async move { self.services().state.collections.with_pages(bucket, timeout, is_heavy, evaluate).await })
     }
 
     fn flush_collection<'a>(&'a self, id: &'a ObjectId, backlog: Backlog, timeout: Duration) -> BoxFuture<'a, bool> {

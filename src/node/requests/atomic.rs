@@ -96,7 +96,8 @@ impl AtomicRequests {
     ) -> Result<WriteAnswer, Error> {
         self.node.ensure_serving()?;
         check_replacement(self, &mut request).await?;
-        let (id, options) = (&request.id, &request.options);
+        let id = &request.id;
+        let options = &request.options;
         if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
             reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
         } else if self.node.cache.bucket(&id.bucket).is_none() {

@@ -161,7 +161,8 @@ impl CacheRequests {
         if options.context.is_some() || self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
             return Ok(options);
         }
-        let (began, is_local) = (self.node.env.clock.now(), matches!(options.w, Level::LocalOne | Level::LocalQuorum));
+        let began = self.node.env.clock.now();
+        let is_local = matches!(options.w, Level::LocalOne | Level::LocalQuorum);
         let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
         let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
         let needs_quorum = |quorum: Option<u32>| match options.w.number() {

@@ -74,7 +74,8 @@ pub(crate) fn list(node: &NodeState, bucket: &Bucket, range: &ListRange, options
 }
 
 pub(crate) fn transaction(request: &TransactionRequest) -> Request {
-    let (mut effect, mut sent) = (Effect::Read, 0);
+    let mut effect = Effect::Read;
+    let mut sent = 0;
     for (key, operation) in &request.operations {
         let (own, bytes) = match operation {
             KeyOperation::Get => (Effect::Read, 0),

@@ -100,9 +100,10 @@ impl Requests {
 
     pub(super) async fn read_store<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
         self.node.wait_while_paused().await;
-        match self.catalog.is_linearizable(&id.bucket) {
-            true => Box::pin(self.atomic.read(&id, &options)).await.map(T::from),
-            false => self.store.read_and_sign(&id, &options).await.map(T::from),
+        if self.catalog.is_linearizable(&id.bucket) {
+            Box::pin(self.atomic.read(&id, &options)).await.map(T::from)
+        } else {
+            self.store.read_and_sign(&id, &options).await.map(T::from)
         }
     }
 

@@ -24,7 +24,7 @@ pub(super) async fn assemble(
     atomic
         .node
         .collections
-        .assemble(&atomic.locks, (id, timeout), read, || atomic.catalog.rules_of(&id.bucket).max_value)
+        .assemble(&atomic.locks, id, timeout, read, || atomic.catalog.rules_of(&id.bucket).max_value)
         .await
 }
 
@@ -52,11 +52,10 @@ pub(super) async fn read(
     };
     let found = atomic.apply_at_quorum(&id, Operation::new(Action::Read), timeout).await?;
     let read_part = |entry: &Entry, pages: &Pages| parts::read(entry, position.as_deref(), pages, max_value);
-    let found = (found.entry.as_ref().ok_or_else(gone)?, found.version);
     let part = atomic
         .node
         .collections
-        .read(&atomic.locks, (&id, timeout), found, read_part)
+        .read(&atomic.locks, &id, timeout, found.entry.as_ref().ok_or_else(gone)?, found.version, read_part)
         .await?
         .0
         .flatten()
@@ -72,15 +71,17 @@ pub(super) async fn append(
     offset: u64,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let (max_value, content_type) = (check_bucket(atomic, &id)?, value.content_type.as_deref());
+    let max_value = check_bucket(atomic, &id)?;
+    let content_type = value.content_type.as_deref();
     locks::check_available(&atomic.node, &id.bucket)?;
     let value_type = ValueType::of(content_type);
     if is_summary(content_type) || !parts::is_valid(value_type, &value.bytes) {
         let detail = "the elements must be a Redis collection in JSON, with the content type of its type";
         return Err(Error::refused(ErrorCode::BadParameter, detail));
     }
-    let part = ((value_type, &value.bytes[..]), usize::try_from(offset).unwrap_or(usize::MAX));
-    atomic.node.collections.append(&atomic.locks, &id, part, (max_value, timeout)).await?.map_err(|rejection| {
+    let part = (value_type, &value.bytes[..]);
+    let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+    atomic.node.collections.append(&atomic.locks, &id, part, offset, max_value, timeout).await?.map_err(|rejection| {
         match rejection {
             Rejection::ValueTooLarge => Error::refused(
                 ErrorCode::ValueTooLarge,

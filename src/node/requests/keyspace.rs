@@ -94,7 +94,8 @@ fn incomplete_error(bucket: &Bucket) -> Error {
 
 /// Counts the keys without an expiry, which a listing at the end of time still shows.
 async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
-    let (mut count, mut next) = (0, Some(Bytes::new()));
+    let mut count = 0;
+    let mut next = Some(Bytes::new());
     while let Some(after) = next {
         let plan = ListPlan {
             bucket: bucket.clone(),
@@ -112,7 +113,8 @@ async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> 
         if !page.gaps.is_empty() {
             return Err(incomplete_error(bucket));
         }
-        (count, next) = (count + page.keys.len(), page.upto);
+        count += page.keys.len();
+        next = page.upto;
     }
     Ok(count)
 }

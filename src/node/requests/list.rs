@@ -199,14 +199,20 @@ impl PageBuilder<'_> {
 
     pub(super) fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
         let object = found.object.as_ref().filter(|_| self.plan.values);
-        let context = object.and_then(|object| match object.is_register() {
-            false if object.is_mergeable() => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
-            false => Some(ContextToken(self.token_keys.sign_context(&id, self.generation, object.context()))),
-            // The coordinator gives a version that is known to be chosen as the ETag.
-            true if found.digest == ETag::from(object.register_version()).digest => {
-                Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
+        let context = object.and_then(|object| {
+            if object.is_register() {
+                if found.digest == ETag::from(object.register_version()).digest {
+                    // The coordinator gives a version that is known to be chosen as the ETag.
+
+                    Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
+                } else {
+                    None
+                }
+            } else if object.is_mergeable() {
+                Some(tokens_of(self.token_keys, &id, self.generation, object).0)
+            } else {
+                Some(ContextToken(self.token_keys.sign_context(&id, self.generation, object.context())))
             }
-            true => None,
         });
         let view = KeyView {
             key: id.key,

@@ -21,8 +21,9 @@ impl StoreRequests {
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
         let keys = self.node.ensure_serving()?;
-        let (id, options, rules) =
-            (&request.id, &request.options, request.rules(self.catalog.rules_of(&request.id.bucket)));
+        let id = &request.id;
+        let options = &request.options;
+        let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;

@@ -128,7 +128,8 @@ impl StoreRequests {
 
     /// Starts a background staleness check if this read is weak and falls in the sample.
     fn sample_staleness(&self, id: &ObjectId, options: &ReadOptions, read: &CoordinatedRead) {
-        let (sampler, coordinator) = (&self.staleness_sampler, &self.node.coordinator);
+        let sampler = &self.staleness_sampler;
+        let coordinator = &self.node.coordinator;
         let rate = self.node.options.load().staleness_sample;
         if !sampler.select(rate) {
             return;

@@ -143,14 +143,16 @@ impl Tasks {
 
     /// Not generic, so that tokio's task code is compiled once instead of for every caller.
     fn spawn_boxed(&self, future: BoxFuture<'static, ()>) {
-        let (stop, stopping) = (self.stop.clone(), Arc::clone(&self.stopping));
+        let stop = self.stop.clone();
+        let stopping = Arc::clone(&self.stopping);
         let parent_stopping =
             (!Arc::ptr_eq(&stopping, &self.parent_stopping)).then(|| Arc::clone(&self.parent_stopping));
         let is_stopping =
             move || [&stopping].into_iter().chain(&parent_stopping).any(|flag| flag.load(Ordering::Acquire));
         let future = future.instrument(self.span.clone());
         let task = async move {
-            let (mut stop, mut future) = (pin!(stop.cancelled_owned()), pin!(future));
+            let mut stop = pin!(stop.cancelled_owned());
+            let mut future = pin!(future);
             let mut listens = false;
             // All of a node's tasks share the token and its locks. To avoid contention, poll it once to register the
             // waker, and again only after `stopping` is set.

@@ -39,7 +39,8 @@ pub(super) fn spawn(task: Task) {
 pub(crate) fn block_on<T>(runtime: &tokio::runtime::Runtime, main: impl Future<Output = T>) -> T {
     let _runtime = runtime.enter();
     let mut executor = Executor::install();
-    let (mut main, main_waker) = (Box::pin(main), executor.schedule(MAIN));
+    let mut main = Box::pin(main);
+    let main_waker = executor.schedule(MAIN);
     // Tokio's cooperative budget is per tokio task, so all our tasks would share it.
     runtime.block_on(tokio::task::unconstrained(poll_fn(|context| {
         loop {
@@ -143,9 +144,11 @@ mod tests {
     fn watch_receivers_run_in_spawn_order() {
         let (log, order) = std::sync::mpsc::channel();
         run_ordered(|time| async move {
-            let (tasks, signal) = (Tasks::default(), tokio::sync::watch::Sender::new(()));
+            let tasks = Tasks::default();
+            let signal = tokio::sync::watch::Sender::new(());
             for id in 0..50 {
-                let (mut signal, log) = (signal.subscribe(), log.clone());
+                let mut signal = signal.subscribe();
+                let log = log.clone();
                 tasks.spawn(async move {
                     signal.changed().await.unwrap();
                     log.send(id).unwrap();

@@ -159,7 +159,8 @@ const FAMILIES: [(&str, &str, MetricType, Encode); 8] = [
         "Latency of reads and writes, by bucket. Those that wait for a change are left out.",
         MetricType::Histogram,
         |BucketSeries { requests, .. }, mut encoder| {
-            let (sum, count) = (requests.latency_sum_us as f64 / 1e6, requests.latencies.iter().sum());
+            let sum = requests.latency_sum_us as f64 / 1e6;
+            let count = requests.latencies.iter().sum();
             encoder.encode_histogram::<NoLabelSet>(sum, count, &requests.histogram(), None)
         },
     ),
@@ -195,7 +196,8 @@ mod tests {
     fn histogram_ends_with_the_bucket_that_prometheus_needs_for_quantiles() {
         let mut registry = Registry::default();
         let mut latencies = vec![0; LATENCY_CLASSES];
-        (latencies[0], latencies[LATENCY_CLASSES - 1]) = (2, 1);
+        latencies[0] = 2;
+        latencies[LATENCY_CLASSES - 1] = 1;
         BucketMetrics::new(&mut registry).add("carts", &RequestTotals { latencies, ..RequestTotals::default() });
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();

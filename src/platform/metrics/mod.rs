@@ -131,18 +131,27 @@ impl Metrics {
         let build = Info::new(BuildLabels { version: env!("CARGO_PKG_VERSION") });
         registry.register("build", "Version of the running binary", build);
         let at = &mut registry;
-        let (http, quorum) = (HttpMetrics::new(at), QuorumMetrics::new(at));
+        let http = HttpMetrics::new(at);
+        let quorum = QuorumMetrics::new(at);
         let sessions = SessionMetrics::new(at);
         let reads = OperationMetrics::new(at, "read", "reads");
         let writes = OperationMetrics::new(at, "write", "writes and deletes");
-        let (replica, transport, peers) = (ReplicaMetrics::new(at), TransportMetrics::new(at), PeerMetrics::new(at));
+        let replica = ReplicaMetrics::new(at);
+        let transport = TransportMetrics::new(at);
+        let peers = PeerMetrics::new(at);
         let gossip = GossipMetrics::new(at);
-        let (layout, repair, hints) = (LayoutMetrics::new(at), RepairMetrics::new(at), HintMetrics::new(at));
-        let (scrub, collect, lists) = (ScrubMetrics::new(at), CollectMetrics::new(at), ListMetrics::new(at));
-        let (snapshots, store) = (SnapshotMetrics::new(at), StoreMetrics::new(at));
+        let layout = LayoutMetrics::new(at);
+        let repair = RepairMetrics::new(at);
+        let hints = HintMetrics::new(at);
+        let scrub = ScrubMetrics::new(at);
+        let collect = CollectMetrics::new(at);
+        let lists = ListMetrics::new(at);
+        let snapshots = SnapshotMetrics::new(at);
+        let store = StoreMetrics::new(at);
         let indexes = indexes::IndexMetrics::new(at);
         let upkeep = upkeep::UpkeepMetrics::new(at);
-        let (relay, staleness) = (relay::RelayMetrics::new(at), staleness::StalenessMetrics::new(at));
+        let relay = relay::RelayMetrics::new(at);
+        let staleness = staleness::StalenessMetrics::new(at);
         Self {
             buckets: BucketMetrics::new(at),
             cache: cache::CacheMetrics::new(at),
@@ -305,7 +314,8 @@ mod tests {
 
     #[test]
     fn two_nodes_do_not_share_counts() {
-        let (a, b) = (Metrics::new(), Metrics::new());
+        let a = Metrics::new();
+        let b = Metrics::new();
         a.quorum.hedges.inc();
         assert_eq!((a.quorum.hedges.get(), b.quorum.hedges.get()), (1, 0));
     }

@@ -142,7 +142,8 @@ impl Security {
     pub(crate) fn replace(&self, next: Policy) -> bool {
         let next = Arc::new(next);
         let before = self.policy.swap(Arc::clone(&next));
-        let (tls, tokens) = (!before.has_same_tls(&next), before.tokens_checksum() != next.tokens_checksum());
+        let tls = !before.has_same_tls(&next);
+        let tokens = before.tokens_checksum() != next.tokens_checksum();
         if tls {
             self.tls_changed.send_replace(());
             info!("the TLS certificates or mode have changed; reopening peer connections");

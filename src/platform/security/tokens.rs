@@ -220,7 +220,8 @@ impl Tokens {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, LineError> {
-        let (mut tokens, mut names) = (BTreeMap::new(), BTreeSet::new());
+        let mut tokens = BTreeMap::new();
+        let mut names = BTreeSet::new();
         for (number, line) in (1..).zip(text.lines()) {
             let Some(token) = Token::parse(line).map_err(|error| LineError(number, error))? else { continue };
             if !names.insert(token.name.clone()) || tokens.insert(*token.hash.as_bytes(), Arc::new(token)).is_some() {

@@ -70,7 +70,8 @@ pub(crate) fn remove_if_present(directory: &Path) -> Result<(), StorageError> {
 
 /// Completes a salvage that has moved the old store out but not the new one in. Returns whether there was one.
 pub(crate) fn finish_salvage(data_dir: &Path) -> Result<bool, StorageError> {
-    let (salvaged, store) = (data_dir.join(SALVAGED), data_dir.join(STORE));
+    let salvaged = data_dir.join(SALVAGED);
+    let store = data_dir.join(STORE);
     if store.exists() || !salvaged.exists() {
         return Ok(false);
     }
@@ -95,7 +96,8 @@ impl Directories {
 
     /// Moves the files of a copy from the store's file system, unless they are in place.
     fn unstage(&self, name: &str) -> Result<(), StorageError> {
-        let (staged, store) = (self.staged_path(name), self.partial_path(name).join(STORE));
+        let staged = self.staged_path(name);
+        let store = self.partial_path(name).join(STORE);
         if !staged.exists() {
             return Ok(());
         }
@@ -126,7 +128,8 @@ impl Directories {
         fill: impl FnOnce(&Path) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         with_path(&self.root, fs::create_dir_all(&self.root))?;
-        let (path, whole) = (self.partial_path(name), self.root.join(name));
+        let path = self.partial_path(name);
+        let whole = self.root.join(name);
         if whole.exists() {
             return Err(StorageError::Io(format!("{} already exists", whole.display())));
         }
@@ -178,7 +181,8 @@ impl Directories {
                 *entry = entry.take().or(sum);
             }
         }
-        let (mut weight, mut text) = (CopySize::default(), String::new());
+        let mut weight = CopySize::default();
+        let mut text = String::new();
         for (file, id, bytes) in files_of(&path)? {
             weight.bytes += bytes;
             let shared = known.get(&id);
@@ -200,7 +204,8 @@ impl Directories {
     }
 
     pub(super) fn write_manifest(&self, name: &str, note: &[u8]) -> Result<(), StorageError> {
-        let (part, whole) = (self.partial_path(name), self.root.join(name));
+        let part = self.partial_path(name);
+        let whole = self.root.join(name);
         self.unstage(name)?;
         write_durably(&part, NOTE, note)?;
         with_path(&whole, fs::rename(&part, &whole))?;
@@ -220,7 +225,8 @@ impl Directories {
         if !is_file_name(file) {
             return Err(StorageError::Io(format!("{file:?} is not the name of a store file")));
         }
-        let (path, mut data) = (self.root.join(name).join(STORE).join(file), Vec::with_capacity(length as usize));
+        let path = self.root.join(name).join(STORE).join(file);
+        let mut data = Vec::with_capacity(length as usize);
         let read = File::open(&path).and_then(|mut file| {
             file.seek(io::SeekFrom::Start(offset))?;
             file.take(length).read_to_end(&mut data)
@@ -229,7 +235,8 @@ impl Directories {
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<(), StorageError> {
-        let (part, whole) = (self.partial_path(name), self.root.join(name));
+        let part = self.partial_path(name);
+        let whole = self.root.join(name);
         let staged = self.staged_path(name);
         // RocksDB builds a checkpoint beside its destination.
         let building = staged.with_added_extension("tmp");
@@ -251,7 +258,8 @@ pub(crate) fn is_file_name(name: &str) -> bool {
 
 /// Writes a file atomically and syncs it.
 pub(super) fn write_durably(directory: &Path, name: &str, content: &[u8]) -> Result<(), StorageError> {
-    let (path, part) = (directory.join(name), directory.join(format!("{name}.part")));
+    let path = directory.join(name);
+    let part = directory.join(format!("{name}.part"));
     let written = File::create(&part).and_then(|mut file| {
         file.write_all(content)?;
         file.sync_all()

@@ -36,7 +36,8 @@ impl FlushDelay {
     pub(crate) fn set(&self, time: Duration, end: Option<Mono>) {
         let mut state = self.lock();
         if !state.disabled {
-            (state.time, state.end) = (Some(time), end);
+            state.time = Some(time);
+            state.end = end;
             self.changed.notify_all();
         }
     }

@@ -435,10 +435,13 @@ mod tests {
     fn concurrent_reads_are_monotonic() {
         const KEYS: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
         let (cache, metrics) = cache_over(&disk(), 8 << 10);
-        let (known, done) = ([const { AtomicU64::new(0) }; KEYS.len()], AtomicBool::new(false));
+        let known = [const { AtomicU64::new(0) }; KEYS.len()];
+        let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for reader in 0..3 {
-                let (cache, known, done) = (&cache, &known, &done);
+                let cache = &cache;
+                let known = &known;
+                let done = &done;
                 scope.spawn(move || {
                     let mut at = reader;
                     while !done.load(Ordering::Acquire) {

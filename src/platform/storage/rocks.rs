@@ -526,7 +526,8 @@ mod tests {
 
     /// Counts the retries until a stalled write fails, up to five minutes' worth.
     fn retries_until_failure(compactions: u64, failures: impl Fn(u32) -> u64) -> u32 {
-        let (mut stall, mut steps) = (Stall::default(), 0);
+        let mut stall = Stall::default();
+        let mut steps = 0;
         while stall.should_retry() && steps < 5 * MINUTE {
             stall.record_wait(compactions, failures(steps));
             steps += 1;

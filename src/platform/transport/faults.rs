@@ -259,7 +259,8 @@ impl Transport for FaultyTransport {
             None if !paused => return self.shared.inner.call(address, expect, request, deadline),
             fault => fault.unwrap_or_default(),
         };
-        let (shared, address) = (self.shared.clone(), address.to_owned());
+        let shared = self.shared.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             let env = shared.env.clone();
             let call = async {
@@ -310,7 +311,8 @@ impl Handler for Inbound {
         if self.shared.fault(&from.peer_address).is_none() && !*self.shared.paused.borrow() {
             return self.handler.handle(from, request);
         }
-        let (shared, handler) = (self.shared.clone(), self.handler.clone());
+        let shared = self.shared.clone();
+        let handler = self.handler.clone();
         Box::pin(async move {
             shared.resumed().await;
             let address = &from.peer_address;

@@ -280,7 +280,9 @@ mod tests {
             for (kind, more, id, body) in &frames {
                 put(&mut stream, *kind, *more, *id, body);
             }
-            let (mut buffer, mut seen, mut rest) = (BytesMut::new(), Vec::new(), &stream[..]);
+            let mut buffer = BytesMut::new();
+            let mut seen = Vec::new();
+            let mut rest = &stream[..];
             for cut in cuts.into_iter().cycle() {
                 if rest.is_empty() {
                     break;

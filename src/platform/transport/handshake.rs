@@ -352,7 +352,8 @@ fn check_same_settings(me: &Hello, peer: &Hello) -> Result<(), HandshakeError> {
 pub fn check_same_cluster(me: &Hello, peer: &Hello, dialled: Option<String>) -> Result<(), HandshakeError> {
     match (me.cluster, peer.cluster) {
         (Some(mine), Some(cluster)) if mine != cluster => {
-            let (name, address) = (peer.name.clone(), peer.peer_address.clone());
+            let name = peer.name.clone();
+            let address = peer.peer_address.clone();
             Err(HandshakeError::OtherCluster { mine, stranger: ForeignNode { cluster, name, address, dialled } })
         }
         _ => Ok(()),

@@ -110,7 +110,9 @@ fn foreign_node_is_reported_only_after_authentication() {
     for dialled in [Some("10.0.0.2:7402"), None] {
         let HandshakeError::OtherCluster { mine, stranger } = meets(b"s", dialled) else { panic!("{dialled:?}") };
         let dialled = dialled.map(str::to_owned);
-        let (cluster, name, address) = (ClusterId::from_bits(8), "n1".to_owned(), "10.0.0.1:7402".to_owned());
+        let cluster = ClusterId::from_bits(8);
+        let name = "n1".to_owned();
+        let address = "10.0.0.1:7402".to_owned();
         assert_eq!((mine, stranger), (ClusterId::from_bits(7), ForeignNode { cluster, name, address, dialled }));
     }
     assert_eq!(meets(b"guessed", Some("10.0.0.2:7402")), HandshakeError::WrongSecret);

@@ -771,7 +771,36 @@ impl Request {
     }
 }
 
+impl Read {
+    /// Creates a read for a quorum. `have` is the digest of the sender's copy.
+    pub(crate) const fn new(target: Target, have: Option<Bytes>) -> Self {
+        Self { target, have, to_mend: false }
+    }
+
+    /// Creates a read that an unsynced replica also answers.
+    pub(crate) const fn for_recovery(target: Target, have: Option<Bytes>) -> Self {
+        Self { target, have, to_mend: true }
+    }
+
+    pub(crate) const fn is_for_recovery(&self) -> bool {
+        self.to_mend
+    }
+
+    /// Returns the request that reads the object from a fallback's hints.
+    pub(crate) const fn of_hints(self) -> RequestBody {
+        RequestBody::ReadKept(self)
+    }
+}
+
 impl Reply {
+    pub(crate) const fn body(&self) -> Option<&ReplyBody> {
+        self.tell.as_ref()
+    }
+
+    pub(crate) fn into_body(self) -> Option<ReplyBody> {
+        self.tell
+    }
+
     /// Creates a reply with the given payload.
     #[must_use]
     pub fn new(body: ReplyBody) -> Self {

@@ -65,7 +65,8 @@ impl Hello {
     /// Returns this node's and the peer's non-critical `[cluster]` settings if both are present and they differ.
     #[must_use]
     pub fn other_defaults<'a>(&'a self, peer: &'a Self) -> Option<(&'a str, &'a str)> {
-        let (local, remote) = (self.defaults.as_str(), peer.defaults.as_str());
+        let local = self.defaults.as_str();
+        let remote = peer.defaults.as_str();
         (local != remote && !local.is_empty() && !remote.is_empty()).then_some((local, remote))
     }
 }

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn rollback_proof_needs_own_dot_above_local_state_and_gc_watermark() {
-        let (me, peer) = (ActorId(1), ActorId(2));
+        let me = ActorId(1);
+        let peer = ActorId(2);
         let stamp = |ms| Stamp::at(Wall(ms));
         let vector = |dots: &[(ActorId, u64)]| dots.iter().map(|(a, ms)| Dot::new(*a, stamp(*ms))).collect();
         let local = Object { context: vector(&[(me, 5)]), ..Object::new() };

@@ -144,7 +144,8 @@ pub fn encode_object(object: &Object) -> Bytes {
 /// Decodes a record. The object's values share the record's buffer.
 pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
     let mut input = Input(&record);
-    let (horizon, context) = (input.version()?.horizon()?, input.context()?);
+    let horizon = input.version()?.horizon()?;
+    let context = input.context()?;
     let count = input.len()?;
     // Reserve for the common case of one sibling, because the count is untrusted.
     let mut siblings: Vec<Sibling> = Vec::with_capacity(count.min(1));
@@ -182,12 +183,15 @@ pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
 /// Decodes only a record's metadata. Does not detect damage after the sibling headers.
 pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
     let mut input = Input(record);
-    let (horizon, context) = (input.version()?.horizon()?, input.context()?);
+    let horizon = input.version()?.horizon()?;
+    let context = input.context()?;
     let count = input.len()?;
     let mut siblings: Vec<SiblingHead> = Vec::new();
     for _ in 0..count {
         let dot = input.sibling_dot(&context, siblings.last().map(|s| s.dot))?;
-        let (mut is_tombstone, mut never, mut last) = (true, false, None);
+        let mut is_tombstone = true;
+        let mut never = false;
+        let mut last = None;
         for _ in 0..input.payload_count()? {
             let (payload, length) = input.payload_head()?;
             if length.is_some() {
@@ -380,7 +384,8 @@ impl<'a> Input<'a> {
     }
 
     fn sibling_dot(&mut self, context: &VersionVector, before: Option<Dot>) -> Result<Dot, RecordError> {
-        let (index, below) = (self.int()?, self.int()?);
+        let index = self.int()?;
+        let below = self.int()?;
         let top = usize::try_from(index).ok().and_then(|index| context.entry(index));
         let dot = top.and_then(|top| Some(Dot::new(top.actor, Stamp(top.stamp.0.checked_sub(below)?))));
         let dot = dot.ok_or(RecordError::Malformed("a sibling that the context does not cover"))?;
@@ -411,7 +416,8 @@ impl<'a> Input<'a> {
         check(count > 0, "empty metadata map")?;
         let mut meta = BTreeMap::new();
         for _ in 0..count {
-            let (name, value) = (self.text()?, self.text()?);
+            let name = self.text()?;
+            let value = self.text()?;
             let after = meta.last_key_value().is_none_or(|(last, _)| *last < name);
             check(after, "metadata out of order")?;
             meta.insert(name, value);

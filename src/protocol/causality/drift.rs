@@ -140,7 +140,8 @@ mod tests {
             });
             let good: Vec<i64> = good.map(|(_, clock)| *clock).collect();
             detected += usize::from(good.len() < 5);
-            let (min, max) = (good.iter().min().unwrap(), good.iter().max().unwrap());
+            let min = good.iter().min().unwrap();
+            let max = good.iter().max().unwrap();
             assert!(max - min <= 500, "{clocks:?}");
         }
         assert!(detected > 0);

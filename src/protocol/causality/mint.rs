@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use super::object::MergeRules;
 use super::{Dot, Fingerprint, Horizon, Object, Payload, RecentRequest, RequestId, Sibling, VersionVector};
-use crate::protocol::types::{ActorId, Stamp, Wall};
+use crate::protocol::types::{ActorId, Stamp, Wall, invariant};
 
 /// Hybrid logical clock: strictly increasing and never behind the wall clock. It ignores remote timestamps, so a peer's
 /// wrong clock affects individual keys but not this node.
@@ -189,6 +189,8 @@ pub fn write(
     }
     let seen = object.context.greatest_stamp().unwrap_or_default();
     let dot = Dot::new(actor, reading.max(seen.next()).max(floor.next()));
+    // The caller refuses a write that gets the last timestamp.
+    invariant!("I-MINT", !object.context.covers(dot) || dot.stamp == Stamp(u64::MAX));
     object.context.add(dot);
     object.horizon = object.horizon.max(Horizon::of(&write.payload));
     let sibling = Sibling::new(dot, write.payload);

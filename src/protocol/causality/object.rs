@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Dot, RecentRequests, VersionVector};
-use crate::protocol::types::{ActorId, Stamp, Wall};
+use crate::protocol::types::{ActorId, Stamp, Wall, invariant};
 
 /// Value and metadata stored by one write. It is a tombstone if `value` is `None`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -264,7 +264,8 @@ impl Object {
     /// the deletion on every owner.
     #[must_use]
     pub fn without(&self, gone: &[Dot], entries: &[Dot]) -> Option<Self> {
-        let (mut left, gone) = (Self { siblings: Vec::new(), ..self.clone() }, BTreeSet::from_iter(gone));
+        let mut left = Self { siblings: Vec::new(), ..self.clone() };
+        let gone = BTreeSet::from_iter(gone);
         left.siblings.extend(self.siblings.iter().filter(|sibling| !gone.contains(&sibling.dot)).cloned());
         if left.siblings.is_empty() && !self.siblings.is_empty() {
             return Some(Self::new());
@@ -288,7 +289,8 @@ impl Object {
     fn merged(&self, other: &Self, rules: &MergeRules) -> (Self, usize) {
         let mut clashes = 0;
         let mut siblings = Vec::with_capacity(self.siblings.len().max(other.siblings.len()));
-        let (mut mine, mut theirs) = (self.siblings.iter().peekable(), other.siblings.iter().peekable());
+        let mut mine = self.siblings.iter().peekable();
+        let mut theirs = other.siblings.iter().peekable();
         loop {
             let order = match (mine.peek(), theirs.peek()) {
                 (None, None) => break,
@@ -302,7 +304,8 @@ impl Object {
                     siblings.extend(theirs.next().filter(|only| !self.context.covers(only.dot)).cloned());
                 }
                 Ordering::Equal => {
-                    let (both, duplicate) = (mine.next().cloned(), theirs.next());
+                    let both = mine.next().cloned();
+                    let duplicate = theirs.next();
                     siblings.extend(both.zip(duplicate).map(|(mut both, duplicate)| {
                         clashes += usize::from(both.merge_payloads(duplicate));
                         both
@@ -319,7 +322,15 @@ impl Object {
         merged.context.join(&other.context);
         merged.recent.join(&other.recent);
         merged.apply_rules(rules);
+        invariant!("I-CONVERGE", merged.is_canonical() || !self.is_canonical() || !other.is_canonical());
+        invariant!("I-DELETE", merged.context.covers_all(&self.context) && merged.context.covers_all(&other.context));
         (merged, clashes)
+    }
+
+    /// Returns whether the siblings are in the order of their dots, and the context covers them all.
+    pub(crate) fn is_canonical(&self) -> bool {
+        self.siblings.is_sorted_by(|a, b| a.dot < b.dot)
+            && self.siblings.iter().all(|sibling| self.context.covers(sibling.dot))
     }
 
     /// Returns a copy reduced to its last-write-wins sibling, or `None` if the rules change nothing. Identical replicas

@@ -103,7 +103,8 @@ fn count(bytes: &mut Bytes, min: usize) -> Option<usize> {
 }
 
 fn read_id(bytes: &mut Bytes) -> Option<GcRoundId> {
-    let (epoch, nonce) = (Epoch(bytes.try_get_u64().ok()?), bytes.try_get_u64().ok()?);
+    let epoch = Epoch(bytes.try_get_u64().ok()?);
+    let nonce = bytes.try_get_u64().ok()?;
     let mut listed = [0; 16];
     bytes.try_copy_to_slice(&mut listed).ok()?;
     Some(GcRoundId { epoch, nonce, listed: Digest(listed) })
@@ -111,7 +112,8 @@ fn read_id(bytes: &mut Bytes) -> Option<GcRoundId> {
 
 fn read_state(bytes: &mut Bytes) -> Option<GcState> {
     let mut epoch = || bytes.try_get_u64().ok().map(Epoch);
-    let (stored, peer_sealed) = (BTreeMap::new(), Epoch::FIRST);
+    let stored = BTreeMap::new();
+    let peer_sealed = Epoch::FIRST;
     let mut gc_state =
         GcState { epoch: epoch()?, sealed: epoch()?, drained: epoch()?, reported_sealed: peer_sealed, rounds: stored };
     gc_state.reported_sealed = epoch()?;

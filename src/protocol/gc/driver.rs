@@ -128,7 +128,8 @@ impl GcDriver {
                     return;
                 }
             };
-            (self.step, self.pending_stores) = (Some(step), targets.clone());
+            self.step = Some(step);
+            self.pending_stores = targets.clone();
         }
     }
 }

@@ -333,7 +333,8 @@ impl GcState {
     /// Returns the status reported to GC drivers.
     #[must_use]
     pub fn status(&self) -> GcStatus {
-        let (epoch, sealed) = (self.epoch, self.sealed);
+        let epoch = self.epoch;
+        let sealed = self.sealed;
         GcStatus { epoch, sealed, rounds: self.rounds.iter().map(|(id, round)| (*id, round.stage)).collect() }
     }
 

@@ -188,9 +188,10 @@ impl<'a> Visitor<'a> for Child<'_> {
     fn visit_map<A: MapAccess<'a>>(self, mut members: A) -> Result<Self::Value, A::Error> {
         let mut found = None;
         while let Some(is_wanted) = members.next_key_seed(IsName(self.0))? {
-            match is_wanted {
-                true => found = Some(members.next_value::<&RawValue>()?.get()),
-                false => _ = members.next_value::<IgnoredAny>()?,
+            if is_wanted {
+                found = Some(members.next_value::<&RawValue>()?.get());
+            } else {
+                _ = members.next_value::<IgnoredAny>()?;
             }
         }
         Ok(found)

@@ -144,9 +144,11 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         let at = random % missing.len() as u64;
         missing.rotate_left(usize::try_from(at).unwrap_or(0));
     }
-    let (mut nodes, mut open): (Vec<NodeDelta>, Vec<(usize, &[Entry])>) = (Vec::new(), Vec::new());
+    let mut nodes: Vec<NodeDelta> = Vec::new();
+    let mut open: Vec<(usize, &[Entry])> = Vec::new();
     for lack in &missing {
-        let (changes, entries) = (lack.state.after(lack.base), Vec::new());
+        let changes = lack.state.after(lack.base);
+        let entries = Vec::new();
         // Add the first change together with the header, which alone is useless for an already known run.
         let weight = HEADER + changes.first().map_or(0, Entry::wire_size);
         if weight > left {

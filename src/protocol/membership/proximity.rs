@@ -33,7 +33,8 @@ impl Tolerance {
     fn group(self, ascending: impl Iterator<Item = Duration>) -> impl Iterator<Item = u16> {
         ascending.scan((0_u16, Duration::ZERO), move |(number, nearest), round_trip| {
             if !self.covers(*nearest, round_trip) {
-                (*number, *nearest) = (number.saturating_add(1), round_trip);
+                *number = number.saturating_add(1);
+                *nearest = round_trip;
             }
             Some(*number)
         })

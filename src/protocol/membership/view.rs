@@ -88,7 +88,8 @@ impl GossipView {
     #[must_use]
     pub fn new(me: NodeId, run: ProcessRun, now: Mono) -> Self {
         let state = GossipState::new(run);
-        let (states, removed) = (BTreeMap::new(), BTreeSet::new());
+        let states = BTreeMap::new();
+        let removed = BTreeSet::new();
         let mut view =
             Self { me, states, removed, members: None, forget_after: FORGET_AFTER, states_hash: 0, removed_hash: 0 };
         view.put(me, state, now, Duration::ZERO);
@@ -212,7 +213,9 @@ impl GossipView {
     pub fn answer_digest(&self, digest: &Digest, random: u64, now: Mono) -> (Push, Vec<GossipEvent>) {
         let mut theirs: Vec<DigestEntry> = digest.known.iter().take(KNOWN_MAX).copied().collect();
         theirs.sort_unstable();
-        let (mut missing, mut wants, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut wants = Vec::new();
+        let mut events = Vec::new();
         let mut mine = self.states.iter().peekable();
         for known in theirs {
             while let Some((node, entry)) = mine.next_if(|(node, _)| **node < known.node) {
@@ -265,7 +268,8 @@ impl GossipView {
     }
 
     fn apply_node(&mut self, delta: &NodeDelta, now: Mono, events: &mut Vec<GossipEvent>) {
-        let (node, run) = (delta.node, delta.life);
+        let node = delta.node;
+        let run = delta.life;
         let known = self.get(node).map(|state| (state.process_run(), state.version()));
         if node == self.me {
             let version = delta.entries.last().map_or(delta.base, |entry| entry.version);

@@ -79,7 +79,8 @@ impl MerkleNode {
     /// Returns the leaves that the node spans, or the leaf that contains it.
     #[must_use]
     pub fn leaves(self) -> Range<usize> {
-        let (depth, path) = (self.depth(), self.0 ^ 1 << (2 * self.depth()));
+        let depth = self.depth();
+        let path = self.0 ^ 1 << (2 * self.depth());
         let span = LEAVES >> (2 * depth.min(LEAF_DEPTH));
         let first = (path >> (2 * depth.saturating_sub(LEAF_DEPTH))) as usize * span;
         first..first + span
@@ -106,7 +107,8 @@ mod tests {
         #[test]
         fn key_belongs_to_exactly_one_child_at_each_depth(leaf: u8, path: u32, depth in 0..MAX_DEPTH) {
             let position = Position::new(leaf, path);
-            let (node, below) = (position.at(depth), position.at(depth + 1));
+            let node = position.at(depth);
+            let below = position.at(depth + 1);
             prop_assert_eq!(MerkleNode::new(node.number()), Some(node));
             prop_assert_eq!(node.depth(), depth);
             prop_assert!(node.leaves().contains(&usize::from(leaf)));

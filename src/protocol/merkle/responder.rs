@@ -27,7 +27,8 @@ pub fn answer_roots(roots: &Roots, first: u32, mut root_of: impl FnMut(Partition
         return RootsReply::Later(first);
     }
     let salt = roots.terms.salt();
-    let (mut differ, mut cannot) = (Vec::new(), Vec::new());
+    let mut differ = Vec::new();
+    let mut cannot = Vec::new();
     for (partition, fingerprint) in &roots.roots {
         match root_of(*partition) {
             None => cannot.push(*partition),
@@ -168,7 +169,8 @@ fn compare(requested: &[KeyFingerprint], local: &[ScannedKey]) -> (Vec<KeyCompar
     for listed in local {
         by_key.entry(listed.fingerprint.key).or_default().1.push(listed);
     }
-    let (mut marks, mut names) = (vec![KeyComparison::Same; requested.len()], Vec::new());
+    let mut marks = vec![KeyComparison::Same; requested.len()];
+    let mut names = Vec::new();
     for (mut remote, mut local) in by_key.into_values() {
         let left_out = remote.iter().any(|index| requested[*index].element == EXCLUDED)
             || local.iter().any(|listed| listed.fingerprint.element == EXCLUDED);

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn fingerprint_collision_rate_matches_width() {
-        let (a, b) = (blake3::hash(b"a"), blake3::hash(b"b"));
+        let a = blake3::hash(b"a");
+        let b = blake3::hash(b"b");
         let sums = [a, b].map(|hash| u128::from_le_bytes(*hash.as_bytes().first_chunk().unwrap()));
         let first = Salt::new(0, FingerprintWidth::Short);
         // Search for a factor under which the two sums collide.

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn tree_sums_only_included_classes_and_hours() {
-        let (mut tree, mut other) = (Tree::new(), Tree::new());
+        let mut tree = Tree::new();
+        let mut other = Tree::new();
         tree.add(&terms(), 0, 10, 9, 5);
         tree.add(&terms(), 3, NO_EXPIRY_HOUR, 9, 7);
         tree.add(&terms(), 0, 9, 9, 1000);

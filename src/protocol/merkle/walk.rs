@@ -270,7 +270,8 @@ impl Walk {
         {
             return Err(InvalidMerkleReply("the peer deferred every query"));
         }
-        let (mut found, mut again) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut again = Vec::new();
         let mut queries = std::mem::take(&mut self.sent).into_iter();
         for (part, len) in parts.into_iter().zip(by_partition) {
             let queries: Vec<SentQuery> = queries.by_ref().take(len).collect();

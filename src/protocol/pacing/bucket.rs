@@ -76,7 +76,8 @@ mod tests {
             per_second in 1u64..10_000, burst in 1u64..100, steps in proptest::collection::vec((0u64..500_000, 1u64..20), 1..60),
         ) {
             let mut bucket = TokenBucket::new(per_second, burst, Mono(0));
-            let (mut now, mut taken) = (Mono(0), 0u64);
+            let mut now = Mono(0);
+            let mut taken = 0u64;
             for (step, tokens) in steps {
                 now = Mono(now.0 + step);
                 match bucket.take(now, tokens) {

@@ -62,7 +62,8 @@ mod tests {
             per_mille in 0u32..2000, reserve in 0u32..20, steps in proptest::collection::vec(any::<bool>(), 0..400),
         ) {
             let mut budget = Budget::new(per_mille, reserve);
-            let (mut earned, mut spent) = (0u64, 0u64);
+            let mut earned = 0u64;
+            let mut spent = 0u64;
             for extra in steps {
                 if extra {
                     spent += u64::from(budget.spend());

@@ -86,7 +86,9 @@ impl ConcurrencyLimit {
         }
         self.idle_samples = if seen.waiting > 0 { 0 } else { self.idle_samples + 1 };
         if self.idle_samples >= RECOVERY_SAMPLES {
-            (self.limit, self.slow_samples, self.overloaded) = (self.limit.max(Self::FIRST), 0, false);
+            self.limit = self.limit.max(Self::FIRST);
+            self.slow_samples = 0;
+            self.overloaded = false;
         }
         // A sample without completions has no latency signal.
         let Some(quickest) = seen.quickest else { return };
@@ -101,7 +103,8 @@ impl ConcurrencyLimit {
         self.slow_samples += 1;
         if self.slow_samples >= OVERLOAD_SAMPLES && !self.overloaded {
             // Restart the average: earlier throughput reflected demand, not capacity.
-            (self.overloaded, self.rate_samples) = (true, 0.0);
+            self.overloaded = true;
+            self.rate_samples = 0.0;
         }
         if self.slow_samples >= REBASELINE_SAMPLES {
             self.limit = Self::LEAST;
@@ -125,7 +128,8 @@ mod tests {
         ended: u64,
         waiting: usize,
     ) -> usize {
-        let (usual, quickest) = (Duration::from_millis(90), quickest.into().map(Duration::from_millis));
+        let usual = Duration::from_millis(90);
+        let quickest = quickest.into().map(Duration::from_millis);
         limit.on_sample(&LoadSample { usual, quickest, ended, waiting }, INTERVAL);
         limit.limit()
     }

@@ -40,7 +40,8 @@ impl LatencyWindow {
         if self.since >= RECOMPUTE_EVERY && self.samples.len() >= MIN_SAMPLES {
             self.since = 0;
             let mut samples = self.samples.clone();
-            let (half, upper) = ((samples.len() - 1) / 2, (samples.len() * 95).div_ceil(100) - 1);
+            let half = (samples.len() - 1) / 2;
+            let upper = (samples.len() * 95).div_ceil(100) - 1;
             let (below, p95, _) = samples.select_nth_unstable(upper);
             self.p95 = Some(*p95);
             self.median = Some(*below.select_nth_unstable(half).1);

@@ -70,7 +70,8 @@ impl Sampler {
     pub(crate) fn admit(&self, rate: SampleRate, now: Mono) -> bool {
         let (began, admitted) = &mut *self.window.lock();
         if now.since(*began) >= Duration::from_secs(1) {
-            (*began, *admitted) = (now, 0);
+            *began = now;
+            *admitted = 0;
         }
         let allowed = *admitted < rate.per_million.div_ceil(MILLION / MAX_EVENT_RATE);
         *admitted += u32::from(allowed);
@@ -85,7 +86,8 @@ mod tests {
     #[test]
     fn selects_the_configured_share_of_a_periodic_workload() {
         for (rate, expected) in [("0%", 0..=0), ("1%", 95..=105), ("50%", 4990..=5010), ("100%", 10_000..=10_000)] {
-            let (sampler, rate) = (Sampler::default(), rate.parse().unwrap());
+            let sampler = Sampler::default();
+            let rate = rate.parse().unwrap();
             let selected = (0..100_000).filter(|event| sampler.select(rate) && event % 10 == 3).count();
             assert!(expected.contains(&selected), "{rate:?}: {selected}");
         }

@@ -88,7 +88,8 @@ impl Proposer {
     /// decision.
     #[must_use]
     pub fn request(&self) -> Option<Request> {
-        let (decision, ballot) = (self.decision, self.ballot);
+        let decision = self.decision;
+        let ballot = self.ballot;
         match &self.phase {
             Phase::Preparing(_) => Some(Request::Prepare(Prepare { decision, ballot })),
             Phase::Accepting(value, _) => Some(Request::Accept(Accept { decision, ballot, value: value.clone() })),

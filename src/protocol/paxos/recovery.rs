@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn acceptor_recovers_once_every_proposer_has_aborted() {
         let stores = [1, 2, 3].map(StoreId::from_bits);
-        let (node, word) = (NodeId::from_bits(9), Bytes::from_static(b"had"));
+        let node = NodeId::from_bits(9);
+        let word = Bytes::from_static(b"had");
         let mut recovery = AcceptorRecovery::new(ONE, stores);
         recovery.record_abort(stores[0], 4);
         recovery.record_abort(stores[0], 4);
@@ -168,7 +169,9 @@ mod tests {
     #[test]
     fn abort_and_conclusion_are_mutually_exclusive() {
         let mut proposals = Proposals::default();
-        let (first, second, other) = (proposals.begin(ONE), proposals.begin(ONE), proposals.begin(OTHER));
+        let first = proposals.begin(ONE);
+        let second = proposals.begin(ONE);
+        let other = proposals.begin(OTHER);
         assert!(
             proposals.start_attempt(first, 1)
                 && proposals.start_attempt(second, 3)

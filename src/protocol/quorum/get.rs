@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Counted, NoVote, QuorumVerdict, Recorder, ReplicaResult, Requirement, Tally};
 use crate::protocol::causality::{MergeRules, Object, VersionVector};
-use crate::protocol::types::{Digest, Mono, StoreId};
+use crate::protocol::types::{Digest, Mono, StoreId, invariant};
 
 /// Typical number of actions per event.
 const ACTIONS_CAPACITY: usize = 1;
@@ -532,7 +532,8 @@ impl GetCore {
     fn advance_blocking_repair(&mut self, now: Mono, actions: &mut Vec<GetAction>) {
         let Phase::Repairing { result, hold, divergent } = &mut self.phase else { return };
         self.members.iter().filter(|m| m.holds(result, &self.rules)).for_each(|m| hold.record_success(m.id));
-        let (result, divergent) = (result.clone(), *divergent);
+        let result = result.clone();
+        let divergent = *divergent;
         match hold.verdict() {
             QuorumVerdict::Met => self.answer(now, Some(result), divergent, actions),
             QuorumVerdict::Hopeless => self.fail(now, GetFailure::NotMended, actions),
@@ -584,6 +585,7 @@ impl GetCore {
     }
 
     fn answer(&mut self, now: Mono, object: Option<Arc<Object>>, divergent: bool, actions: &mut Vec<GetAction>) {
+        invariant!("I-OVERLAP", self.tally.is_met());
         self.decide(now);
         let object = object.map(|object| resolved(object, &self.rules));
         actions.push(GetAction::Answer(QuorumRead { object, counted: self.tally.counted(), divergent }));

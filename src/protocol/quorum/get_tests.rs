@@ -34,7 +34,8 @@ const NOW: Mono = Mono(7);
 
 fn plan(level: Level, repair: Repair) -> ReadPlan {
     let votes = one_layout(level, 3);
-    let (hold, rules) = (votes.clone(), MergeRules::default());
+    let hold = votes.clone();
+    let rules = MergeRules::default();
     ReadPlan { votes, hold, candidates: ids([0, 1, 2]), beside: None, own: Some(A), rules, repair, floor: None, digest }
 }
 
@@ -75,7 +76,8 @@ fn failure(reason: NoVote) -> ReplicaReply {
 
 #[test]
 fn siblings_predating_lww_mode_resolve_to_the_last_write() {
-    let (x, y) = (object("x"), overwrite(&Object::new(), 2, "y"));
+    let x = object("x");
+    let y = overwrite(&Object::new(), 2, "y");
     let mut both = x;
     both.merge(&y, &MergeRules::default());
     assert_eq!(both.siblings().len(), 2);
@@ -141,7 +143,8 @@ fn blocking_repair_updates_local_replica_before_responding() {
 
 #[test]
 fn siblings_are_merged_and_both_replicas_repaired() {
-    let (x, y) = (object("x"), overwrite(&Object::new(), 2, "y"));
+    let x = object("x");
+    let y = overwrite(&Object::new(), 2, "y");
     let mut both = x.clone();
     both.merge(&y, &MergeRules::default());
     let mut core = started(Level::Quorum, Repair::Sync);
@@ -267,7 +270,8 @@ fn response_after_rpc_timeout_still_counts() {
 #[test]
 fn replica_with_newer_data_satisfies_blocking_repair() {
     // B's newer copy arrives while A is being repaired. It includes the result, and A and C get the rest later.
-    let (x, y) = (object("x"), overwrite(&Object::new(), 2, "y"));
+    let x = object("x");
+    let y = overwrite(&Object::new(), 2, "y");
     let mut core = started(Level::Quorum, Repair::Sync);
     core.on_reply(NOW, A, ReplicaReply::Nothing);
     core.on_hedge(NOW);
@@ -301,7 +305,8 @@ fn read_during_layout_change_queries_shared_owners_instead_of_repairing() {
 
 #[test]
 fn read_during_layout_change_needs_r_copies_in_each_layout() {
-    let (x, d) = (object("x"), StoreId::from_bits(3));
+    let x = object("x");
+    let d = StoreId::from_bits(3);
     let mut core = read_during_layout_change();
     core.on_reply(NOW, A, has(&x));
     assert_eq!(core.on_reply(NOW, B, ReplicaReply::Same), []);
@@ -328,7 +333,8 @@ fn read_during_layout_change_needs_r_copies_in_each_layout() {
 
 #[test]
 fn hints_are_merged_into_the_result_but_do_not_count() {
-    let (old, new) = (overwrite(&Object::new(), 1, "old"), overwrite(&Object::new(), 2, "hinted"));
+    let old = overwrite(&Object::new(), 1, "old");
+    let new = overwrite(&Object::new(), 2, "hinted");
     let plan = ReadPlan { beside: Some(Arc::new(new.clone())), ..plan(Level::Two, Repair::Async) };
     let mut core = GetCore::new(plan, None);
     core.start(NOW);
@@ -405,7 +411,8 @@ fn unmet_floor_queries_all_owners_until_one_meets_it() {
 
 #[test]
 fn floor_can_be_met_by_merging_replicas() {
-    let (x, y) = (object("x"), overwrite(&Object::new(), 2, "y"));
+    let x = object("x");
+    let y = overwrite(&Object::new(), 2, "y");
     let mut both = x.clone();
     both.merge(&y, &MergeRules::default());
     let mut core = with_floor(&both);

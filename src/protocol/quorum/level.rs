@@ -174,9 +174,10 @@ impl Serialize for Level {
 impl<'de> Deserialize<'de> for Level {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         // Binary formats cannot report whether a string or a number follows.
-        let text = match deserializer.is_human_readable() {
-            true => json::text_or_number(deserializer)?.unwrap_or_default(),
-            false => String::deserialize(deserializer)?,
+        let text = if deserializer.is_human_readable() {
+            json::text_or_number(deserializer)?.unwrap_or_default()
+        } else {
+            String::deserialize(deserializer)?
         };
         text.parse().map_err(D::Error::custom)
     }

@@ -53,7 +53,8 @@ fn level(need: usize, bug: bool) -> Level {
 fn plan(n: u128, votes: Requirement, hold: Requirement, own: u128) -> ReadPlan {
     let rules = MergeRules::default();
     let candidates = ids((0..n).map(|at| (own + at) % n));
-    let (beside, own) = (None, Some(StoreId::from_bits(own)));
+    let beside = None;
+    let own = Some(StoreId::from_bits(own));
     ReadPlan { votes, hold, candidates, beside, own, rules, repair: Repair::Sync, floor: None, digest }
 }
 
@@ -340,7 +341,8 @@ fn check_session_floor(n: u128, r: usize, bug: ModelBug) -> Result<usize, Counte
             let plan = ReadPlan { repair: Repair::Async, floor, ..plan(n, need.clone(), need, 0) };
             let mut reading = ReadState::begin(replicas.clone(), Vec::new(), plan, bug);
             reading.hedges = usize::from(n <= 3);
-            let (mut violation, mut answered) = (None, false);
+            let mut violation = None;
+            let mut answered = false;
             worlds += reading.explore(bug, &[NoVote::TimedOut], |world| {
                 let Some(found) = &world.found else { return violation.is_none() };
                 answered = true;

@@ -30,8 +30,9 @@ impl Need {
 }
 
 /// Takes the replica counts of the regions that have any, and for each request its level and the index of its region.
-pub(crate) fn overlaps(replicas: &[usize], (r, reader): (Level, usize), (w, writer): (Level, usize)) -> bool {
-    let (read, write) = (Need::new(r, replicas, reader), Need::new(w, replicas, writer));
+pub(crate) fn overlaps(replicas: &[usize], r: Level, reader: usize, w: Level, writer: usize) -> bool {
+    let read = Need::new(r, replicas, reader);
+    let write = Need::new(w, replicas, writer);
     let shares_region = (0..replicas.len()).any(|at| read.each[at] + write.each[at] > replicas[at]);
     shares_region || read.total + write.total > replicas.iter().sum()
 }
@@ -63,7 +64,8 @@ mod tests {
         for replicas in [&[3][..], &[3, 3], &[1, 4], &[2, 1, 3]] {
             let requests = || levels.into_iter().flat_map(|level| (0..replicas.len()).map(move |home| (level, home)));
             for (read, write) in requests().flat_map(|read| requests().map(move |write| (read, write))) {
-                let (reads, writes) = (quorums(replicas, read.0, read.1), quorums(replicas, write.0, write.1));
+                let reads = quorums(replicas, read.0, read.1);
+                let writes = quorums(replicas, write.0, write.1);
                 let always = reads.iter().all(|read| writes.iter().all(|write| read & write != 0));
                 assert_eq!(overlaps(replicas, read, write), always, "{replicas:?} {read:?} {write:?}");
             }

@@ -23,7 +23,7 @@
 //! fallback. The fallback's ack and the owner's own count as one. A fallback that fails is replaced by the next.
 
 use super::{Counted, Fallbacks, NoVote, QuorumVerdict, Recorder, ReplicaResult, Requirement, Tally};
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::{Mono, StoreId, invariant};
 
 /// An action that the caller of [`PutCore`] must perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,7 +118,9 @@ impl PutCore {
         if let Some(recorder) = &mut recorder {
             recorder.expect(owners.iter().map(|(id, _)| *id));
         }
-        let (fallbacks, assignments, queried) = (Fallbacks::default(), Vec::new(), Vec::new());
+        let fallbacks = Fallbacks::default();
+        let assignments = Vec::new();
+        let queried = Vec::new();
         Self {
             tally: Tally::durable(requirement, durable),
             own,
@@ -166,6 +168,8 @@ impl PutCore {
     }
 
     fn assign_fallback(&mut self, now: Mono, owner: StoreId, fallback: StoreId) -> PutAction {
+        // One fallback must not count for two owners.
+        invariant!("I-ACK", self.owner_replaced_by(fallback).is_none());
         self.assignments.push(FallbackAssignment { owner, fallback, state: AckState::Sent });
         self.used_fallbacks.push(fallback);
         if let Some(recorder) = &mut self.recorder {
@@ -333,13 +337,15 @@ impl PutCore {
         };
         let sloppy = u32::try_from(self.assignments.iter().filter(instead).count()).unwrap_or(u32::MAX);
         let counted = Counted { sloppy, ..self.tally.counted() };
+        invariant!("I-ACK", verdict != QuorumVerdict::Met || counted.answered >= counted.needed);
         let action = match verdict {
             QuorumVerdict::Met => PutAction::Answer(counted),
             _ => PutAction::Fail { why: failure.unwrap_or(PutFailure::TooFewAcks), counted },
         };
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {
-            let (owners, assignments) = (&self.owners, &self.assignments);
+            let owners = &self.owners;
+            let assignments = &self.assignments;
             let is_acked_fallback = |id| {
                 assignments.iter().any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
             };

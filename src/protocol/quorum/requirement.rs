@@ -148,7 +148,9 @@ impl Requirement {
             // A member came up between the two counts.
             None => Ok(()),
             Some(short) => {
-                let (required, live, n) = (short.required, short.live, short.n);
+                let required = short.required;
+                let live = short.live;
+                let n = short.n;
                 Err(Unavailable { required, live, n, groups })
             }
         }

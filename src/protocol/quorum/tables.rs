@@ -52,7 +52,8 @@ impl Table {
             "region" => self.region = rest.into(),
             "level" => {
                 let (level, durable) = rest.split_once(" durable=").unwrap_or((rest, "0"));
-                (self.level, self.durable) = (level.into(), durable.parse().expect("durable=K"));
+                self.level = level.into();
+                self.durable = durable.parse().expect("durable=K");
             }
             _ => panic!("unknown table directive {word:?}"),
         }
@@ -69,7 +70,8 @@ impl Table {
         let mut tally = Tally::durable(requirement, self.durable);
         for vote in votes.split_whitespace().filter(|vote| *vote != "none") {
             let at = vote.find(['+', '-', '!']).expect("store, then +, - or !");
-            let (member, layouts) = (store(&vote[..at]), &vote[at + 1..]);
+            let member = store(&vote[..at]);
+            let layouts = &vote[at + 1..];
             let all: Vec<u64> = self.live.keys().copied().collect();
             let layouts = if layouts.is_empty() { all } else { vec![layouts.parse().expect("a layout's version")] };
             match &vote[at..=at] {

@@ -191,7 +191,9 @@ impl Tally {
         let Some(layout) = self.layouts().find(short).or_else(|| self.layouts().next()) else {
             return Counted::default();
         };
-        let (mut answered, mut needed, mut n) = (0, 0, 0);
+        let mut answered = 0;
+        let mut needed = 0;
+        let mut n = 0;
         for (group, votes) in self.groups_in(layout) {
             answered += count_at_least(votes, Vote::Yes);
             needed += group.need;

@@ -366,7 +366,9 @@ impl<'a> Reader<'a> {
     }
 
     fn settings(&mut self) -> Result<BucketSettings, LayoutError> {
-        let (id, generation, n) = (self.u64()?, self.u64()?, self.u8()?);
+        let id = self.u64()?;
+        let generation = self.u64()?;
+        let n = self.u8()?;
         let mut n_in_region = Vec::new();
         for _ in 0..self.u8()? {
             n_in_region.push((self.text("bucket's region")?, self.u8()?));

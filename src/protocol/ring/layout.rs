@@ -123,7 +123,8 @@ impl BucketSettings {
 
 impl Default for BucketSettings {
     fn default() -> Self {
-        let (mode, role) = (Mode::default(), Role::default());
+        let mode = Mode::default();
+        let role = Role::default();
         Self { id: 0, generation: 0, n: DEFAULT_N, n_in_region: Vec::new(), mode, role }
     }
 }
@@ -442,7 +443,9 @@ fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<()
         format!("there must be 1 to {MEMBERS_MAX} members, not {}", members.len())
     })?;
     rule(members.is_sorted_by(|a, b| a.node < b.node), &|| "members must be unique and sorted by node id".into())?;
-    let (mut stores, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut stores = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for member in members {
         let named = || format!("member {}", member.name);
         rule(stores.insert(member.store), &|| format!("{}: duplicate store id", named()))?;

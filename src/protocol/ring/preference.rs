@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{BucketSettings, Chain, Layout, MemberIndex};
-use crate::protocol::types::{PartitionId, StoreId};
+use crate::protocol::types::{PartitionId, StoreId, invariant};
 
 impl Layout {
     /// Returns a partition's owners for a bucket, those in region `home` first. The first that is up and synced
@@ -68,6 +68,8 @@ impl Layout {
             let next = (0..others.len()).min_by_key(|index| used(others[*index].1)).unwrap_or_default();
             let (_, index) = others.remove(next);
             zones.entry(&self.member(index).zone).or_default().0 += 1;
+            // An owner or a repeated fallback would count twice toward W.
+            invariant!("I-ACK", !order.contains(&index) && !listed.contains(&index));
             order.push(index);
         }
         order

@@ -90,7 +90,8 @@ impl SnapshotParticipant {
             None if step == at.step => SnapshotStepStatus::Working,
             Some(Ok(())) if step == at.step => SnapshotStepStatus::Done,
             Some(Ok(())) if at.step.next() == Some(step) => {
-                (at.step, at.step_result) = (step, None);
+                at.step = step;
+                at.step_result = None;
                 SnapshotStepStatus::Begin
             }
             _ => SnapshotStepStatus::Lost,

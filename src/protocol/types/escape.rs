@@ -40,7 +40,8 @@ fn starts_with_spacing(text: &str) -> bool {
 
 /// Escapes the characters that `select` picks. It receives the text from each character on, and the character.
 fn escape_where(text: &str, select: impl Fn(&str, char) -> bool) -> Cow<'_, str> {
-    let (mut escaped, mut copied) = (String::new(), 0);
+    let mut escaped = String::new();
+    let mut copied = 0;
     for (at, c) in text.char_indices().filter(|(at, c)| select(&text[*at..], *c)) {
         escaped.push_str(&text[copied..at]);
         copied = at + c.len_utf8();

@@ -9,6 +9,7 @@ pub(crate) mod entry;
 pub(crate) mod escape;
 mod id;
 mod index_query;
+mod invariant;
 pub(crate) mod json;
 mod key;
 pub(crate) mod lock;
@@ -26,6 +27,7 @@ pub(crate) mod version;
 
 pub use id::{ActorId, ClusterId, Digest, Incarnation, NodeId, OwnershipId, PartitionId, StoreId};
 pub use index_query::IndexQuery;
+pub(crate) use invariant::invariant;
 pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LEN, ObjectId, Token};
 #[cfg(feature = "http")]
 pub(crate) use nearest::closest;

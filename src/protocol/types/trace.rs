@@ -139,9 +139,12 @@ impl TraceId {
             0xff => false,
             _ => rest.is_empty() || rest[0] == b'-',
         };
-        let (trace, parent, flags) = (&known[3..35], &known[36..52], &known[53..55]);
+        let trace = &known[3..35];
+        let parent = &known[36..52];
+        let flags = &known[53..55];
         let parted = known[35] == b'-' && known[52] == b'-';
-        let (parent, is_sampled) = (NonZeroU64::new(hex(parent)? as u64)?, hex(flags)? & 1 == 1);
+        let parent = NonZeroU64::new(hex(parent)? as u64)?;
+        let is_sampled = hex(flags)? & 1 == 1;
         Some(Self::from_bits(hex(trace)?)?.with_span(Some(parent), is_sampled)).filter(|_| ends && parted)
     }
 }

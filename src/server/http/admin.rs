@@ -179,7 +179,8 @@ pub(super) const TABLE: &[Endpoint] = &[
         problems: &[LAYOUT_CHANGE_ERRORS, NOT_FOUND_ERRORS],
         serve: Some(|call| {
             Box::pin(async {
-                let (node, plan) = (&call.api.node, call.path_param("id").to_owned());
+                let node = &call.api.node;
+                let plan = call.path_param("id").to_owned();
                 accepted(&node.commit(plan, call.json_body().await?).await?)
             })
         }),
@@ -504,7 +505,8 @@ fn json_with_degraded(call: &Call<'_>, view: impl serde::Serialize) -> Result<Re
 }
 
 fn operation(call: &Call<'_>) -> Result<Reply, Problem> {
-    let (node, id) = (&call.api.node, call.path_param("id"));
+    let node = &call.api.node;
+    let id = call.path_param("id");
     json(&match id {
         id if id.starts_with(REPAIR_ID) => node.repair_operation(id)?,
         id if id.starts_with(SNAPSHOT_ID) => node.snapshot_operation(id)?,
@@ -513,7 +515,8 @@ fn operation(call: &Call<'_>) -> Result<Reply, Problem> {
 }
 
 async fn collect_reports(call: Call<'_>) -> Result<Reply, Problem> {
-    let (node, timeout) = (&call.api.node, call.timeout(REPORT_TIMEOUT)?);
+    let node = &call.api.node;
+    let timeout = call.timeout(REPORT_TIMEOUT)?;
     drop(call);
     json(&node.nodes_view(timeout).await)
 }
@@ -522,7 +525,8 @@ async fn wait_for_hints(call: Call<'_>) -> Result<Reply, Problem> {
     let invalid =
         |text| Problem::bad_parameter(format!("until must be the value from an earlier response, got {text:?}"));
     let until = call.query.get("until").map(|text| text.parse().map(Wall).map_err(|_| invalid(text))).transpose()?;
-    let (node, timeout) = (&call.api.node, call.timeout(HINT_WAIT_TIMEOUT)?);
+    let node = &call.api.node;
+    let timeout = call.timeout(HINT_WAIT_TIMEOUT)?;
     drop(call);
     json(&node.wait_for_hints(timeout, until).await)
 }

@@ -45,7 +45,8 @@ impl RequestStart {
     /// cannot hold the `tracestate`, so this puts it into the connection's context.
     pub(super) fn trace(&self, headers: &HeaderMap) -> Option<Trace> {
         let mut given = headers::values(headers, crate::kv::wire::TRACEPARENT);
-        let (one, more) = (given.next(), given.next());
+        let one = given.next();
+        let more = given.next();
         let theirs = one.filter(|_| more.is_none()).and_then(|given| TraceId::of_traceparent(given.as_bytes()));
         if let Some(parent) = theirs {
             let state = headers::values(headers, crate::kv::wire::TRACESTATE).filter_map(|line| line.to_str().ok());
@@ -94,7 +95,8 @@ impl Api {
         limits: impl Into<Setting<RequestLimits>>,
     ) -> Self {
         let boot = env.entropy.u64() >> 16;
-        let (limits, security) = (limits.into(), node.security());
+        let limits = limits.into();
+        let security = node.security();
         let access =
             AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
         Self {
@@ -166,7 +168,8 @@ impl Api {
         if headers.len() <= limits.max_headers && bytes <= limits.max_header_bytes {
             return discovery::check_member(self, request);
         }
-        let (max, max_bytes) = (limits.max_headers, limits.max_header_bytes);
+        let max = limits.max_headers;
+        let max_bytes = limits.max_header_bytes;
         Err(Problem::headers_too_large(format!(
             "a request can have at most {max} headers, totalling {max_bytes} bytes"
         )))
@@ -197,10 +200,12 @@ impl Api {
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
         headers
             .insert(header::CONTENT_SECURITY_POLICY, const { HeaderValue::from_static("sandbox; default-src 'none'") });
-        let (method, status) = (method.as_str(), response.status().as_u16());
-        match start.waits {
-            true => self.metrics.http.record_without_latency(method, status),
-            false => self.metrics.http.record(method, status, self.env.clock.now().since(start.at)),
+        let method = method.as_str();
+        let status = response.status().as_u16();
+        if start.waits {
+            self.metrics.http.record_without_latency(method, status)
+        } else {
+            self.metrics.http.record(method, status, self.env.clock.now().since(start.at))
         }
         response
     }

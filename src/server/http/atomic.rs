@@ -52,7 +52,8 @@ pub(super) async fn condition(
         }
         _ => caller.require(Right::Read, &id.bucket)?,
     }
-    let (timeout, floor) = (api.limits_of(&id.bucket).timeout, (!is_cache()).then(FloorToken::latest));
+    let timeout = api.limits_of(&id.bucket).timeout;
+    let floor = (!is_cache()).then(FloorToken::latest);
     let read = Box::pin(api.kv.get(id.clone(), ReadOptions { timeout, floor, ..ReadOptions::default() })).await?;
     let current = read.etag.filter(|_| !read.siblings.is_empty());
     Ok(match required {
@@ -71,7 +72,8 @@ pub(super) async fn condition(
 
 /// Checks the rights for a write. It also needs the read right if its response depends on the stored value.
 pub(super) fn authorize_write(api: &Api, caller: &Caller<'_>, request: &WriteRequest) -> Result<(), Problem> {
-    let (bucket, options) = (&request.id.bucket, &request.options);
+    let bucket = &request.id.bucket;
+    let options = &request.options;
     caller.require(Right::Write, bucket)?;
     if request.ignores_limits {
         caller.require(Right::Manage, bucket)?;

@@ -39,7 +39,9 @@ pub(super) async fn begin(call: Call<'_>) -> Result<Reply, Problem> {
 
 pub(super) async fn part(call: Call<'_>) -> Result<Reply, Problem> {
     call.caller.require_on_all_buckets(Right::Read)?;
-    let (admin, id, member) = (admin(&call)?, segment(&call, "id")?, segment(&call, "member")?);
+    let admin = admin(&call)?;
+    let id = segment(&call, "id")?;
+    let member = segment(&call, "member")?;
     drop(call);
     json(&admin.part(&id, &member).await?)
 }
@@ -47,12 +49,14 @@ pub(super) async fn part(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
     call.caller.require_on_all_buckets(Right::Read)?;
     call.api.responses.check_not_full()?;
-    let (id, member, file) = (segment(&call, "id")?, segment(&call, "member")?, segment(&call, "file")?);
-    let (offset, length) =
-        (number(&call, "offset", 0, i64::MAX as u64)?, number(&call, "length", MAX_READ_BYTES, MAX_READ_BYTES)?);
+    let id = segment(&call, "id")?;
+    let member = segment(&call, "member")?;
+    let file = segment(&call, "file")?;
+    let offset = number(&call, "offset", 0, i64::MAX as u64)?;
+    let length = number(&call, "length", MAX_READ_BYTES, MAX_READ_BYTES)?;
     let admin = admin(&call)?;
     drop(call);
-    Ok(typed_response(admin.read((&id, &member, &file), offset, length).await?, OCTETS))
+    Ok(typed_response(admin.read(&id, &member, &file, offset, length).await?, OCTETS))
 }
 
 pub(super) async fn record_completion(call: Call<'_>) -> Result<Reply, Problem> {

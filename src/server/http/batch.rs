@@ -48,7 +48,8 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     }
     // An invalid query parameter affects every operation, so it fails the whole batch.
     let explain = query.batch_options(&api.limits.get())?.explain;
-    let (as_envelope, key) = (accepts_envelope(&parts.headers), idempotency_key(&parts.headers)?);
+    let as_envelope = accepts_envelope(&parts.headers);
+    let key = idempotency_key(&parts.headers)?;
     let retry_age = params::retry_age(&parts.headers)?;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
@@ -250,7 +251,8 @@ impl<'de> Deserialize<'de> for Ops {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Ops, A::Error> {
-                let (mut first, mut count) = (Vec::new(), 0);
+                let mut first = Vec::new();
+                let mut count = 0;
                 while first.len() < MAX_BATCH_OPS {
                     let Some(operation) = list.next_element_seed(FieldsAt(count))? else { break };
                     first.push(operation);
@@ -350,12 +352,13 @@ fn operation(
         BatchItem::Write(request) => {
             request.ignores_limits = extra.ignore_limits.unwrap_or(false);
             request.value.as_ref().filter(|_| !request.ignores_limits).map(check_header_safe).transpose()?;
-            if stores_value && request.options.ttl == Lifetime::Unsaid && expires_at.is_none() {
+            if stores_value && request.options.ttl == Lifetime::UNSPECIFIED && expires_at.is_none() {
                 request.options.ttl = query.ttl()?;
             }
             request.options.idempotency_key = request.options.idempotency_key.take().or(key);
             request.retry_age = retry_age;
-            (request.expires_at, request.condition) = (expires_at, condition);
+            request.expires_at = expires_at;
+            request.condition = condition;
         }
     }
     Ok(item)
@@ -399,7 +402,8 @@ fn encode_read_result(id: &ObjectId, mut answer: ReadAnswer, as_envelope: bool) 
     let mut result = ResultDocument::of_read(answer);
     if let Some(problem) = problem {
         let problem = problem.document();
-        (result.status, result.outcome) = (problem.status, problem.outcome);
+        result.status = problem.status;
+        result.outcome = problem.outcome;
         result.siblings = result.siblings.filter(|siblings| !siblings.is_empty());
         result.error = Some(problem);
     }

@@ -26,7 +26,8 @@ fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
 }
 
 pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
-    let (admin, timeout) = (admin(&call)?, call.timeout(DEFAULT_TIMEOUT)?);
+    let admin = admin(&call)?;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let with_data = call.query.boolean("all")?.unwrap_or(false);
     let with_statistics = call.query.boolean("statistics")?.unwrap_or(false);
     let usage = call.api.usage.as_ref().filter(|_| with_statistics);
@@ -53,7 +54,9 @@ pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
-    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let admin = admin(&call)?;
+    let bucket = call.bucket()?;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let guard = parse_precondition(&call.parts.headers)?;
     let caller = call.caller;
     let spec: BucketSpec = call.json_body().await?;
@@ -69,7 +72,9 @@ pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
 
 pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let admin = admin(&call)?;
+    let bucket = call.bucket()?;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let guard = parse_precondition(&call.parts.headers)?;
     let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
     let deleted = admin.purge_bucket_with(bucket, purge_options(&call)?.delete_settings(true), guard, timeout).await;
@@ -78,7 +83,9 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
 
 pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let admin = admin(&call)?;
+    let bucket = call.bucket()?;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let before = admin.bucket(&bucket)?.generation;
     let guard = parse_precondition(&call.parts.headers)?;
     let purged = admin.purge_bucket_with(bucket, purge_options(&call)?, guard, timeout).await;

@@ -29,9 +29,12 @@ struct CachedKey {
 }
 
 pub(super) async fn cached_keys(call: Call<'_>) -> Result<Reply, Problem> {
-    let (api, bucket, (options, _)) = (call.api, call.bucket()?, call.query.list_options(false)?);
+    let api = call.api;
+    let bucket = call.bucket()?;
+    let (options, _) = call.query.list_options(false)?;
     let range = call.query.list_range()?;
-    let (begun, trace) = (call.begun, call.begun.trace(&call.parts.headers));
+    let begun = call.begun;
+    let trace = call.begun.trace(&call.parts.headers);
     drop(call);
     let cache = api.kv.as_cache().ok_or_else(|| Problem::not_implemented("caching in this store"))?;
     let (keys, cursor) =

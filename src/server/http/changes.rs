@@ -96,8 +96,11 @@ impl Format {
 }
 
 pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
-    let (api, parts, bucket) = (call.api, call.parts, call.bucket()?);
-    let (mut options, wait) = (call.query.change_options()?, call.query.wait()?);
+    let api = call.api;
+    let parts = call.parts;
+    let bucket = call.bucket()?;
+    let mut options = call.query.change_options()?;
+    let wait = call.query.wait()?;
     options.trace = call.begun.trace(&parts.headers);
     let begun = call.begun;
     drop(call);
@@ -117,7 +120,8 @@ pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
     // Tells nginx not to hold the stream back.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     if parts.method != Method::HEAD {
-        let (request, last_change) = (parts.clone(), api.env.clock.now());
+        let request = parts.clone();
+        let last_change = api.env.clock.now();
         let idle_limit = wait.unwrap_or(Duration::MAX);
         let stream =
             ChangeStream { slot, request, bucket, options, format, idle_limit, last_change, first: Some(first) };
@@ -210,7 +214,8 @@ impl ChangeStream {
             }
             api.env.clock.sleep(MIN_RETRY_DELAY).await;
         };
-        let (text, now) = (self.format.page(&page), api.env.clock.now());
+        let text = self.format.page(&page);
+        let now = api.env.clock.now();
         if !page.changes.is_empty() {
             self.last_change = now;
         }

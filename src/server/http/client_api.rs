@@ -85,7 +85,8 @@ fn any_schema(_: &mut SchemaGenerator) -> Schema {
 /// Returns the schema of a streamed key listing.
 fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
     let compact = schema::<CompactKey<'_>>(generator);
-    let (key, trailer) = (schema::<RangeKeyDocument>(generator), schema::<TrailerLine>(generator));
+    let key = schema::<RangeKeyDocument>(generator);
+    let trailer = schema::<TrailerLine>(generator);
     json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, compact, trailer]})
 }
 

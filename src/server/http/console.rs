@@ -53,13 +53,15 @@ impl Console {
             parts.extensions.insert(origin);
         }
         let path = parts.uri.path();
-        let (is_file, is_data) = (path == "/console" || path.starts_with("/console/"), path.starts_with("/v1/"));
+        let is_file = path == "/console" || path.starts_with("/console/");
+        let is_data = path.starts_with("/v1/");
         let relayed = relay::split(path);
         if !is_file && !is_data && relayed.is_none() {
             return Dispatch::AdminApi(Request::from_parts(parts, body));
         }
         if is_file {
-            let (start, answer) = (self.api.start_request(), self.serve_file(&parts));
+            let start = self.api.start_request();
+            let answer = self.serve_file(&parts);
             let mut response = self.answer(&parts, body, start, answer);
             files::add_policy(response.headers_mut(), reach::direct_address(self, &parts.headers).as_deref());
             return Dispatch::Answered(response);
@@ -78,7 +80,8 @@ impl Console {
                 if is_data { Dispatch::ClientApi(request) } else { Dispatch::AdminApi(request) }
             }
             (Ok(Some(address)), _) => {
-                let (start, method) = (self.api.start_request(), parts.method.clone());
+                let start = self.api.start_request();
+                let method = parts.method.clone();
                 let answer = relay::forward(&self.api.env, address, Request::from_parts(parts, body)).await;
                 Dispatch::Answered(answer.unwrap_or_else(|problem| self.api.finish(&method, start, Err(problem))))
             }
@@ -103,7 +106,8 @@ impl Console {
                 Ok(redirect)
             }
             Some("access.json") => {
-                let (data, direct) = (reach::check(self, &parts.headers), reach::direct_address(self, &parts.headers));
+                let data = reach::check(self, &parts.headers);
+                let direct = reach::direct_address(self, &parts.headers);
                 let reason = |checked: Result<(), Refusal>| checked.err().map(|refusal| refusal.to_string());
                 json(&json!({
                     "needs_token": self.needs_token(),

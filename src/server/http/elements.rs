@@ -22,7 +22,9 @@ fn object_id(call: &Call<'_>) -> Result<ObjectId, Problem> {
 }
 
 pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
-    let (api, id, timeout) = (call.api, object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
+    let api = call.api;
+    let id = object_id(&call)?;
+    let timeout = call.timeout(ListOptions::default().timeout)?;
     let cursor = call.query.get("cursor").map(str::to_owned);
     let begun = call.begun;
     drop(call);
@@ -36,7 +38,8 @@ pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn append(call: Call<'_>) -> Result<Reply, Problem> {
     // The response depends on the stored collection.
     call.caller.require(Right::Read, &call.bucket()?)?;
-    let (id, timeout) = (object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
+    let id = object_id(&call)?;
+    let timeout = call.timeout(ListOptions::default().timeout)?;
     let Call { api, parts, body, .. } = call;
     let max_value = api.limits_of(&id.bucket).max_value;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), max_value + ENVELOPE_BYTES).await?;

@@ -15,7 +15,8 @@ impl EntityTags {
     /// Returns `None` if the request lacks the header.
     pub(super) fn of(headers: &HeaderMap, name: &HeaderName) -> Option<Self> {
         headers.get(name)?;
-        let (fields, mut listed) = (headers.get_all(name).iter(), Vec::new());
+        let fields = headers.get_all(name).iter();
+        let mut listed = Vec::new();
         for tag in fields.flat_map(|field| field.as_bytes().split(|byte| *byte == b',')) {
             match std::str::from_utf8(tag).unwrap_or_default().trim() {
                 "*" => return Some(Self::Any),

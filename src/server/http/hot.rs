@@ -31,7 +31,9 @@ pub(super) const TABLE: &[Endpoint] = &[Endpoint {
 }];
 
 async fn get(call: Call<'_>) -> Result<Reply, Problem> {
-    let (api, caller, timeout) = (call.api, call.caller, call.timeout(DEFAULT_TIMEOUT)?);
+    let api = call.api;
+    let caller = call.caller;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let only =
         call.query.get("bucket").map(Bucket::new).transpose().map_err(|invalid| Problem::bad_bucket(&invalid))?;
     let rows = call.query.get("top").map_or(Some(DEFAULT_ROWS), |text| text.parse().ok());

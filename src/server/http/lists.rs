@@ -31,7 +31,8 @@ use crate::protocol::types::{Bucket, PageSize};
 use crate::server::listener::response_budget::Reservation;
 
 pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
-    let (api, bucket) = (call.api, call.bucket()?);
+    let api = call.api;
+    let bucket = call.bucket()?;
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let is_count = call.query.boolean("count")?.unwrap_or(false);
     let (options, limit) = call.query.list_options(by_line || is_count)?;
@@ -54,9 +55,10 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     }
     let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
-        return match is_compact {
-            true => explain::json(api, begun, &CompactPage::new(&bucket, &page)),
-            false => explain::json(api, begun, &document(&bucket, &page)),
+        return if is_compact {
+            explain::json(api, begun, &CompactPage::new(&bucket, &page))
+        } else {
+            explain::json(api, begun, &document(&bucket, &page))
         };
     }
     let mut answer = typed_response(Bytes::new(), LINES_TYPE);
@@ -206,9 +208,10 @@ impl KeyStream {
                 Err(error) => return self.end(text, Some(error)),
             };
             for key in &page.keys {
-                match self.is_compact {
-                    true => append_json_line(&mut text, &CompactKey::from(key)),
-                    false => append_json_line(&mut text, &RangeKeyDocument::from(key)),
+                if self.is_compact {
+                    append_json_line(&mut text, &CompactKey::from(key))
+                } else {
+                    append_json_line(&mut text, &RangeKeyDocument::from(key))
                 }
             }
             let listed = page.keys.len() as u64;

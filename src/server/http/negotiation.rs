@@ -5,7 +5,9 @@ use http::{HeaderMap, header};
 /// Returns the index of the alternative that `Accept` names with the highest weight, unless that is 0 or the weight of
 /// `usual` is higher. Wildcards stand only for `usual`, because the alternatives change the form of the response.
 pub(super) fn alternative(headers: &HeaderMap, usual: &str, alternatives: &[&str]) -> Option<usize> {
-    let (mut best, mut usual_weight, mut wildcard_weight) = (None, None, 0.0);
+    let mut best = None;
+    let mut usual_weight = None;
+    let mut wildcard_weight = 0.0;
     let fields = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     for range in fields.flat_map(|field| field.split(',')) {
         let mut parts = range.split(';').map(str::trim);

@@ -91,7 +91,9 @@ impl OptionHeader<'_> {
         if self.meaning(value).ok() == Some(self.meaning(self.value)?) {
             return Ok(());
         }
-        let (header, own, value) = (self.header, excerpt(self.value), excerpt(value));
+        let header = self.header;
+        let own = excerpt(self.value);
+        let value = excerpt(value);
         Err(Problem::bad_parameter(format!("{header}: {own} conflicts with {other}={value}; send only one of them")))
     }
 }

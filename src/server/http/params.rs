@@ -176,7 +176,8 @@ impl<'a> Query<'a> {
     /// may exceed one page.
     pub(super) fn list_options(&self, spans_pages: bool) -> Result<(ListOptions, Option<u64>), Problem> {
         let default = ListOptions::default();
-        let (prefix, limit) = (self.prefix()?, self.limit(if spans_pages { u64::MAX } else { MAX_PAGE_KEYS as u64 })?);
+        let prefix = self.prefix()?;
+        let limit = self.limit(if spans_pages { u64::MAX } else { MAX_PAGE_KEYS as u64 })?;
         let options = ListOptions {
             prefix,
             limit: limit
@@ -291,7 +292,7 @@ impl<'a> Query<'a> {
     }
 
     pub(super) fn ttl(&self) -> Result<Lifetime, Problem> {
-        let ttl = self.get("ttl").map_or(Ok(Lifetime::Unsaid), str::parse);
+        let ttl = self.get("ttl").map_or(Ok(Lifetime::UNSPECIFIED), str::parse);
         ttl.map_err(|invalid: LifetimeError| Problem::bad_parameter(format!("ttl: {invalid}")))
     }
 

@@ -59,7 +59,8 @@ impl Problem {
         if error.is_origin_failure() {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
-        let (reason, condition) = (error.reason(), error.failed_condition());
+        let reason = error.reason();
+        let condition = error.failed_condition();
         let own_code = match reason {
             Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
             Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn fast_overload_response_matches_the_regular_one() {
-        let (entropy, detail) = (Env::real().entropy, "\"behind\"");
+        let entropy = Env::real().entropy;
+        let detail = "\"behind\"";
         for request_id in ["", "5f0c3a9b21de-1f"] {
             let mut error = Error::refused(ErrorCode::Overloaded, detail);
             error.retry_after = Some(std::time::Duration::from_millis(1500));

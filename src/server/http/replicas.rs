@@ -39,7 +39,8 @@ pub(super) const TABLE: &[Endpoint] = &[
 
 async fn get(call: Call<'_>) -> Result<Reply, Problem> {
     let id = object_id(call.parts.uri.path(), "/v1/replicas", call.query.get("key_b64"))?;
-    let (api, timeout) = (call.api, call.timeout(DEFAULT_TIMEOUT)?);
+    let api = call.api;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     drop(call);
     api.node.refuse_if_behind(false)?;
     api.responses.check_not_full()?;

@@ -59,7 +59,8 @@ impl Routes {
     /// links each index page to the other listener.
     pub(crate) fn connect_console(&mut self, client: &mut Self, addresses: ListenAddresses) {
         if let Some(console) = &mut self.console {
-            (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client.clone())));
+            console.addresses = Some(addresses);
+            self.client = Some(Arc::new(client.clone()));
             client.console_port = Some(addresses.admin.port());
             for index in self.index.iter_mut().chain(client.index.iter_mut()) {
                 index.addresses = Some(addresses);

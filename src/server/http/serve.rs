@@ -73,7 +73,8 @@ fn tls_required(cause: &crate::platform::security::tls::error::TlsError) -> Vec<
 
     let problem = Problem::new(codes::TLS_REQUIRED, format!("{cause}; use https://"));
     let body = serde_json::to_string(&problem.document()).unwrap_or_default();
-    let (status, length) = (codes::TLS_REQUIRED.status, body.len());
+    let status = codes::TLS_REQUIRED.status;
+    let length = body.len();
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_TYPE}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     );
@@ -125,7 +126,8 @@ impl Protocol for Http {
         connection: Arc<Connection>,
         limits: ServeLimits,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (routes, heads) = (Arc::clone(&self.routes), HeadTimer::new(limits.head_time));
+        let routes = Arc::clone(&self.routes);
+        let heads = HeadTimer::new(limits.head_time);
         let io = HangUpDetector::new(io, Arc::clone(&connection));
         let io =
             Shed::new(io, Arc::clone(&connection), Arc::clone(&routes), Arc::clone(&self.env.clock), heads.clone());
@@ -143,10 +145,11 @@ impl Protocol for Http {
             let service = service_fn(|request| {
                 let guard = connection.begin_request();
                 async move {
-                    let (answer, budget) = match routes.has_console() {
+                    let (answer, budget) = if routes.has_console() {
                         // Boxed, so that it does not enlarge the future of every client request.
-                        true => Box::pin(routes.handle_with_console(&guard.0, request)).await,
-                        false => (routes.handle(&guard.0, request).await, routes.response_budget()),
+                        Box::pin(routes.handle_with_console(&guard.0, request)).await
+                    } else {
+                        (routes.handle(&guard.0, request).await, routes.response_budget())
                     };
                     Ok::<_, Infallible>(answer.map(|body| GuardedBody::new(body, guard).tracked_by(budget)))
                 }
@@ -164,7 +167,8 @@ where
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let mut http = pin!(http);
-    let (mut waker, mut finishing) = (None, false);
+    let mut waker = None;
+    let mut finishing = false;
     let ended = poll_fn(|cx| {
         match connection.poll_signal(&mut waker, cx) {
             CloseSignal::Close => return Poll::Ready(Ok(())),

@@ -87,7 +87,9 @@ impl<Io> Shed<Io> {
         heads: HeadTimer,
     ) -> Self {
         let next = if routes.serves_objects() { StreamPosition::Head } else { StreamPosition::Unknown };
-        let (line, late, text) = (RequestLineState::Nothing, None, Vec::new());
+        let line = RequestLineState::Nothing;
+        let late = None;
+        let text = Vec::new();
         Self { io, connection, routes, clock, heads, next, line, answered: 0, due: 0, late, text, written: 0 }
     }
 
@@ -161,7 +163,8 @@ impl<Io> Shed<Io> {
 
     fn queue_rejection(&mut self, refused: &ShedRequest) {
         self.connection.record_rejection(self.clock.now());
-        (self.text, self.written) = (refused.render(), 0);
+        self.text = refused.render();
+        self.written = 0;
         self.connection.mark_idle();
         self.heads.restart();
     }
@@ -196,7 +199,8 @@ impl<Io: AsyncWrite + Unpin> Shed<Io> {
         }
         if self.written > 0 {
             ready!(Pin::new(&mut self.io).poll_flush(cx))?;
-            (self.text, self.written) = (Vec::new(), 0);
+            self.text = Vec::new();
+            self.written = 0;
         }
         Poll::Ready(Ok(()))
     }
@@ -296,7 +300,8 @@ impl<'a> Head<'a> {
                 return None;
             }
         }
-        let (method, target) = (request.method?, request.path?);
+        let method = request.method?;
+        let target = request.path?;
         let length = (length as u64).checked_add(body.unwrap_or(0))?;
         (request.version == Some(1)).then_some(Self { method, target, length })
     }
@@ -414,12 +419,15 @@ mod tests {
 
     /// Sends `pieces` on a new connection to a store containing keys `0..all`, and returns the response bytes.
     async fn run_connection(pieces: Vec<Piece>, all: usize, write_limit: usize, head_time: Duration) -> Vec<u8> {
-        let (kv, node, env) = (Arc::new(MockKv::default()), MockNode::default(), Env::real());
+        let kv = Arc::new(MockKv::default());
+        let node = MockNode::default();
+        let env = Env::real();
         for key in 0..all {
             let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_string()).unwrap());
             kv.put(id, format!("value {key}").into(), WriteOptions::default()).await.unwrap();
         }
-        let (behind, output) = (node.behind.clone(), Arc::<Mutex<Vec<u8>>>::default());
+        let behind = node.behind.clone();
+        let output = Arc::<Mutex<Vec<u8>>>::default();
         let api = Api::new(kv, Arc::new(node), Arc::new(Metrics::new()), env.clone(), RequestLimits::default());
         let routes = &Arc::new(client_router(Arc::new(api)));
         let connection = Arc::new(Connections::new().open(1).unwrap());
@@ -471,11 +479,10 @@ mod tests {
                     let value = get(key + 1).repeat(*reads) + if *closed { "" } else { "GET /v1/kv" };
                     let length = value.len();
                     let put = "PUT /v1/kv/b/put HTTP/1.1\r\nHost: x\r\n";
-                    match chunked {
-                        true if length > 0 => {
-                            format!("{put}transfer-encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n0\r\n\r\n")
-                        }
-                        _ => format!("{put}Content-Length: {length}\r\n\r\n{value}"),
+                    if chunked && length > 0 {
+                        format!("{put}transfer-encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n0\r\n\r\n")
+                    } else {
+                        format!("{put}Content-Length: {length}\r\n\r\n{value}")
                     }
                 }
             }

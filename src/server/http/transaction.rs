@@ -14,7 +14,8 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
         return Err(Problem::bad_parameter("a transaction takes no conditional header; add to its conditions"));
     }
-    let (options, idempotency_key) = (query.batch_options(&api.limits_of(&bucket))?, idempotency_key(&parts.headers)?);
+    let options = query.batch_options(&api.limits_of(&bucket))?;
+    let idempotency_key = idempotency_key(&parts.headers)?;
     let retry_age = retry_age(&parts.headers)?;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_TRANSACTION_BYTES).await?;
     let too_large = format!("a transaction's body must be at most {} MiB; split it", MAX_TRANSACTION_BYTES >> 20);
@@ -28,7 +29,8 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
         ..TransactionDocument::parse(bucket, &bytes)?
     };
     let has = |wanted: fn(&KeyOperation) -> bool| request.operations.iter().any(|(_, operation)| wanted(operation));
-    let (gets, writes) = (has(|own| *own == KeyOperation::Get), has(|own| *own != KeyOperation::Get));
+    let gets = has(|own| *own == KeyOperation::Get);
+    let writes = has(|own| *own != KeyOperation::Get);
     if writes {
         caller.require(Right::Write, &request.bucket)?;
     }

@@ -63,9 +63,12 @@ pub(super) fn is_unchanged(headers: &HeaderMap, answer: &crate::kv::ReadAnswer) 
 }
 
 pub(super) async fn invalidations(call: Call<'_>) -> Result<Reply, Problem> {
-    let (Call { api, parts, .. }, bucket) = (&call, call.bucket()?);
-    let (cursor, wait) = (call.query.get("cursor").map(str::to_owned), call.query.wait()?.unwrap_or_default());
-    let (api, parts) = (*api, *parts);
+    let Call { api, parts, .. } = &call;
+    let bucket = call.bucket()?;
+    let cursor = call.query.get("cursor").map(str::to_owned);
+    let wait = call.query.wait()?.unwrap_or_default();
+    let api = *api;
+    let parts = *parts;
     drop(call);
     let invalidations = watch_of(api)?.invalidations(bucket.clone(), cursor, wait).await.map_err(Problem::of_read)?;
     // The token may have been revoked during the wait.

@@ -99,7 +99,8 @@ pub(crate) async fn accept_loop(
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
 ) {
-    let (tracker, refusing) = (TaskTracker::new(), TaskTracker::new());
+    let tracker = TaskTracker::new();
+    let refusing = TaskTracker::new();
     let _close_on_drop = CloseAllOnDrop(&connections);
     loop {
         let (io, remote) = tokio::select! {
@@ -111,7 +112,8 @@ pub(crate) async fn accept_loop(
         let Some(mut connection) = connections.open(limits.max_connections) else {
             metrics.http.connections_refused.inc();
             if refusing.len() < MAX_CONCURRENT_REJECTIONS {
-                let (refusal, env) = (protocol.too_many_connections(), env.clone());
+                let refusal = protocol.too_many_connections();
+                let env = env.clone();
                 refusing.spawn(async move { respond_and_close(io, &refusal, &env).await });
             }
             continue;
@@ -120,7 +122,8 @@ pub(crate) async fn accept_loop(
         connection.remote = remote;
         let io = WriteTimeout::new(io, limits.head_time, Arc::clone(&env.clock), protocol.response_budget());
         // Boxed, because a future that is moved into another one and awaited there takes its space twice.
-        let (served, metrics) = (Box::pin(protocol.serve(io, Arc::new(connection), limits)), Arc::clone(&metrics));
+        let served = Box::pin(protocol.serve(io, Arc::new(connection), limits));
+        let metrics = Arc::clone(&metrics);
         tracker.spawn(async move {
             // Access control adds the client to the context.
             RequestContext::default().scope(served).await;

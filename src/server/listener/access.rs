@@ -227,8 +227,11 @@ impl<R: Request> Caller<'_, R> {
         let AccessControl { security, metrics, clock, .. } = self.control;
         metrics.security.denied.inc();
         if let Some(suppressed) = security.denial_log.try_log(clock.now()) {
-            let (token, remote, path) = (self.name(), self.remote.map(display), self.logged_path());
-            let (method, reason) = (self.request.method(), R::reason(&refusal));
+            let token = self.name();
+            let remote = self.remote.map(display);
+            let path = self.logged_path();
+            let method = self.request.method();
+            let reason = R::reason(&refusal);
             tracing::warn!(target: AUDIT, token, remote, method, path, reason, suppressed, "access denied");
         }
         refusal
@@ -251,7 +254,9 @@ impl<R: Request> AuditedAction<'_, R> {
 impl<R: Request> Drop for AuditedAction<'_, R> {
     fn drop(&mut self) {
         let Self { caller, status } = *self;
-        let (token, remote, path) = (caller.name(), caller.remote.map(display), caller.logged_path());
+        let token = caller.name();
+        let remote = caller.remote.map(display);
+        let path = caller.logged_path();
         tracing::info!(target: AUDIT, token, remote, method = caller.request.method(), path, status, "action");
     }
 }

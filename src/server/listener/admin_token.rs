@@ -17,7 +17,8 @@ impl AdminToken {
 
     /// Replaces the secret with that of `other`, and returns whether it changed.
     pub fn replace(&self, other: &Self) -> bool {
-        let (before, after) = (self.0.get(), other.0.get());
+        let before = self.0.get();
+        let after = other.0.get();
         self.0.set(after);
         before != after
     }

@@ -89,7 +89,8 @@ impl Connections {
     pub(crate) fn sharing_limit(&self) -> Arc<Self> {
         let mut shared = self.lock();
         shared.last += 1;
-        let (registry, rank_counter) = (Arc::clone(&self.registry), Arc::clone(&self.rank_counter));
+        let registry = Arc::clone(&self.registry);
+        let rank_counter = Arc::clone(&self.rank_counter);
         Arc::new(Self { listener: shared.last, registry, rank_counter })
     }
 
@@ -285,10 +286,12 @@ mod tests {
         let connection = connections.open(1).unwrap();
         // Retries `after` ms after each rejection and counts the delayed rejections.
         let refuse = |from: u64, after: u64, times: u64| {
-            let (mut now, mut late) = (Mono(from * 1_000_000), 0);
+            let mut now = Mono(from * 1_000_000);
+            let mut late = 0;
             for _ in 0..times {
                 if let Some(wait) = connection.rejection_delay(now) {
-                    (now, late) = (now + wait, late + 1);
+                    now = now + wait;
+                    late = late + 1;
                 }
                 connection.record_rejection(now);
                 now = now + Duration::from_millis(after);
@@ -305,7 +308,8 @@ mod tests {
     fn listeners_that_share_a_limit_stop_separately() {
         let first = Connections::new();
         let second = first.sharing_limit();
-        let (stopped, other) = (first.open(2).unwrap(), second.open(2).unwrap());
+        let stopped = first.open(2).unwrap();
+        let other = second.open(2).unwrap();
         first.signal_all(CloseSignal::Close);
         assert_eq!((stopped.state.signal(), other.state.signal()), (CloseSignal::Close, CloseSignal::Continue));
         drop(stopped);

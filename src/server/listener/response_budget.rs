@@ -73,7 +73,9 @@ impl ResponseBudget {
         read: impl Fn(Duration) -> F,
         size: impl Fn(&T) -> usize,
     ) -> Result<(T, Reservation<'_>), Error> {
-        let (mut reservation, began, mut left) = (self.reservation(), self.env.clock.now(), timeout);
+        let mut reservation = self.reservation();
+        let began = self.env.clock.now();
+        let mut left = timeout;
         let mut continuation = None;
         loop {
             if !reservation.try_grow(expected) {
@@ -165,7 +167,8 @@ impl Reservation<'_> {
     }
 
     fn take_if_free(&mut self, bytes: usize) -> bool {
-        let (limit, more) = (self.budget.limit.load(Ordering::Relaxed), bytes - self.bytes);
+        let limit = self.budget.limit.load(Ordering::Relaxed);
+        let more = bytes - self.bytes;
         // The only large response is always sent, however low the limit.
         let add = |used: usize| (used + more <= limit || used == self.bytes).then_some(used + more);
         let taken = self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
@@ -181,7 +184,8 @@ impl Reservation<'_> {
         if self.try_grow(bytes) {
             return Ok(());
         }
-        let (budget, timeout) = (self.budget, deadline.since(self.budget.env.clock.now()));
+        let budget = self.budget;
+        let timeout = deadline.since(self.budget.env.clock.now());
         let _counted = Waiter::new(&budget.waiting);
         let wait = async {
             let _first = budget.queue.lock().await;

@@ -51,8 +51,8 @@ impl Request for RedisRequest<'_> {
 
 /// Checks that a client's script may publish.
 pub(super) fn authorize_script_message(server: &Server, client: &Client) -> Result<(), Refusal> {
-    let (request, secret) =
-        (RedisRequest { command: "publish", bucket: &server.channels }, client.details().secret.clone());
+    let request = RedisRequest { command: "publish", bucket: &server.channels };
+    let secret = client.details().secret.clone();
     server
         .access
         .anonymous(request, client.connection.remote)

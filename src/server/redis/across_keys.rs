@@ -61,7 +61,8 @@ fn lock(last_run: &Mutex<LastRun>) -> MutexGuard<'_, LastRun> {
 
 impl Body for ProgramBody<'_, '_> {
     fn run(&self, view: &mut View) -> Output {
-        let (mut has_changed, last) = (false, &mut *lock(self.last_run));
+        let mut has_changed = false;
+        let last = &mut *lock(self.last_run);
         *last = LastRun::default();
         for (key, watched) in self.conditions.watched.into_iter().flat_map(WatchedKeys::iter) {
             let id = Key::new(key.clone()).map(|key| ObjectId::new(self.bound.bucket.clone(), key));
@@ -159,9 +160,11 @@ async fn transact(
     conditions: Conditions<'_>,
     listings: &Listings,
 ) -> Result<(Bytes, LastRun), Failure> {
-    let (bucket, last_run) = (database.bucket, &Mutex::default());
+    let bucket = database.bucket;
+    let last_run = &Mutex::default();
     let tree_seed = database.can_have_pages().then(|| database.server.env.entropy.u128());
-    let (max_value, default_ttl) = (database.limits.max_value as u64, database.default_ttl());
+    let max_value = database.limits.max_value as u64;
+    let default_ttl = database.default_ttl();
     let run = |room: usize| async move {
         let mut retries = 0;
         loop {

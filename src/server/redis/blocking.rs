@@ -138,7 +138,8 @@ impl Session<'_> {
                 "a blocking command can have at most {MAX_KEYS} keys and {SMALL_BODY_BYTES} bytes"
             )));
         }
-        let (database, began) = (self.database().await?, self.server.env.clock.now());
+        let database = self.database().await?;
+        let began = self.server.env.clock.now();
         database.check_supports(&call)?;
         if call.command.name == "xread" {
             let first_id = call.args.len() - wait.probes.len();
@@ -158,7 +159,8 @@ impl Session<'_> {
                 "blocking commands with over {FEW_KEYS} keys can wait for {MAX_AWAITED_KEYS} keys on one node"
             ))
         })?;
-        let ((unblock, unblocked), gauge) = (oneshot::channel(), self.server.metrics.redis.waiters.clone());
+        let (unblock, unblocked) = oneshot::channel();
+        let gauge = self.server.metrics.redis.waiters.clone();
         self.client.details().unblock = Some(unblock);
         gauge.inc();
         let deadline = wait.timeout.map(|timeout| began + timeout);
@@ -225,7 +227,9 @@ async fn last_id(database: &Database<'_>, key: &Bytes) -> Result<Bytes, Failure>
 impl Waiter {
     /// Waits until the command should run again or has its reply. It changes no key, so it can be cancelled.
     pub(super) async fn wait<'a>(&mut self, session: &Session<'a>) -> Woken<'a> {
-        let (env, deadline, pause) = (&session.server.env, self.deadline, self.pause);
+        let env = &session.server.env;
+        let deadline = self.deadline;
+        let pause = self.pause;
         if self.failing_since.is_some() {
             // The command cannot time out before it has seen its keys.
             return match env.timeout(RETRY_DELAY, &mut self.unblocked).await {
@@ -277,8 +281,8 @@ async fn until_ready<'a>(
         return Ok(place);
     }
     let id = ObjectId::new(session.bucket().clone(), Key::new(probe.key.clone())?);
-    let (mut signal, mut without_line) =
-        (Arc::clone(&server.signals).listen(&id).map_err(Failure::of_read)?, LineState::default());
+    let mut signal = Arc::clone(&server.signals).listen(&id).map_err(Failure::of_read)?;
+    let mut without_line = LineState::default();
     if !pause.is_zero() {
         server.env.clock.sleep(pause).await;
     }

@@ -36,7 +36,8 @@ fn address_of(client: &Client) -> String {
 
 /// Returns a client's line in `CLIENT LIST`.
 fn describe(client: &Client, now: Mono) -> String {
-    let (details, text) = (client.details(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+    let details = client.details();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let [channels, patterns, shard_channels] = details.subscriptions;
     let flags = [
         (details.subscriptions != [0; 3], 'P'),

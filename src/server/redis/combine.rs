@@ -157,7 +157,8 @@ async fn run_group(database: &Database<'_>, group: Vec<Member>) {
     let must_part = |failure: &Failure| failure.may_pass_in_parts() || matches!(failure, Failure::TryAgain(_));
     match across_keys::run_unobserved(database, &program, conditions).await {
         Ok((replies, expiries)) => {
-            let (mut replies, expiries) = (replies.into_iter(), Arc::new(expiries));
+            let mut replies = replies.into_iter();
+            let expiries = Arc::new(expiries);
             for Member { program, share, .. } in group {
                 let own = replies.by_ref().take(program.commands.len()).collect();
                 drop(share.send(Some(Ok((own, Arc::clone(&expiries))))));

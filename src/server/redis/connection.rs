@@ -28,7 +28,8 @@ pub(super) async fn serve(server: Arc<Server>, io: impl Stream, connection: Arc<
     let registration = server.clients.register(Arc::clone(&connection), server.env.clock.now(), &server.metrics);
     let session = Session::new(&server, &registration.client);
     let served = Served { session, socket: Socket::new(io, &server, limits), decoder: Decoder::default() };
-    let (mut running, mut waker) = (pin!(served.run()), None);
+    let mut running = pin!(served.run());
+    let mut waker = None;
     let ended = poll_fn(|cx| match connection.poll_signal(&mut waker, cx) {
         CloseSignal::Close => Poll::Ready(Ok(())),
         CloseSignal::Continue | CloseSignal::Finish => running.as_mut().poll(cx),
@@ -46,7 +47,8 @@ struct Served<'a, Io> {
 
 impl<Io: Stream> Served<'_, Io> {
     async fn run(mut self) -> io::Result<()> {
-        let (connection, mut has_commands) = (&self.session.client.connection, false);
+        let connection = &self.session.client.connection;
+        let mut has_commands = false;
         while has_commands || poll_fn(|cx| self.socket.poll_commands(&self.session, cx)).await? {
             let busy = connection.begin_request();
             let has_read_ahead = self.run_commands().await;
@@ -101,9 +103,12 @@ impl<Io: Stream> Served<'_, Io> {
         let Self { session, socket: Socket { io, input, output, .. }, decoder } = self;
         let presence = &session.client.presence;
         let mut ahead = Vec::new();
-        let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
+        let mut pipeline = Pipeline::default();
+        let mut consumed = 0;
+        let mut commands = 0;
         // The limits and the right to read are checked again after any command but a cache hit.
-        let (mut limits, mut hits) = (limits_of(session), LocalHits::default());
+        let mut limits = limits_of(session);
+        let mut hits = LocalHits::default();
         session.has_served &= std::mem::take(&mut session.was_delayed);
         presence.set_backlog(input.len());
         let ended = loop {

@@ -129,7 +129,8 @@ impl<'a> Session<'a> {
     }
 
     pub(super) fn existing_database(&self, number: usize) -> Result<Option<Database<'a>>, Failure> {
-        let (server, bucket) = (self.server, &self.server.buckets[number]);
+        let server = self.server;
+        let bucket = &self.server.buckets[number];
         match server.kind_of(bucket)? {
             KeyspaceKind::Unconfigured => Ok(None),
             KeyspaceKind::Siblings => Err(Failure::SiblingBucket(number, bucket.clone())),
@@ -262,17 +263,15 @@ impl Database<'_> {
         let Some(key) = &key else { return self.transact(&program, watched).await };
         let own = watched.and_then(|watched| watched.get(key));
         program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
-        let output = match program.is_read_only() {
-            true => self
-                .evaluate(key, &program, true, own)
-                .await
-                .map(|(output, found)| self.observed(output, &program, found)),
-            false => match self.write(key, &program).await {
+        let output = if program.is_read_only() {
+            self.evaluate(key, &program, true, own).await.map(|(output, found)| self.observed(output, &program, found))
+        } else {
+            match self.write(key, &program).await {
                 Err(Failure::WatchedKeyChanged) if own.is_some_and(WatchedKey::was_deleted) => {
                     self.write(key, &Program { watched: Some(Version::default()), ..program.clone() }).await
                 }
                 result => result,
-            },
+            }
         };
         match output {
             Err(Failure::ValueTooLarge(_)) if self.elements_fit(&program) && self.can_have_pages() => {
@@ -296,7 +295,8 @@ impl Database<'_> {
 
     /// Runs commands that cannot write on one state of `key`, which is decoded once.
     pub(super) async fn read_together(&self, key: &Bytes, calls: Vec<Call>) -> Result<Vec<Reply>, Failure> {
-        let (exact, program) = (calls.iter().any(needs_exact_read), self.program(calls));
+        let exact = calls.iter().any(needs_exact_read);
+        let program = self.program(calls);
         let (output, found) = self.evaluate(key, &program, exact, None).await?;
         self.replies(self.observed(output, &program, found), &program, None).await
     }
@@ -312,7 +312,8 @@ impl Database<'_> {
             let is_script = command.scope == Scope::Script;
             let keys = (is_script || command.access == Access::Read).then(|| command.keys(args).ok()).flatten();
             for key in keys.into_iter().flatten() {
-                let (found, metrics) = (find(key), &self.server.metrics.redis);
+                let found = find(key);
+                let metrics = &self.server.metrics.redis;
                 if found.is_some() { &metrics.hits } else { &metrics.misses }.inc_by((!is_script).into());
                 if let Some((database, at)) = self.tracked_as.zip(found.flatten()) {
                     self.server.tracker.expire_at(database, key, at);
@@ -343,13 +344,16 @@ impl Database<'_> {
     }
 
     fn program(&self, calls: Vec<Call>) -> Program {
-        let (commands, seed) = (calls.into_iter().map(|call| call.args).collect(), self.server.env.entropy.u64());
+        let commands = calls.into_iter().map(|call| call.args).collect();
+        let seed = self.server.env.entropy.u64();
         let fullness = self.server.meter.reached_quota(self.bucket).map_or(Fullness::HasRoom, |quota| quota.fullness);
         Program { commands, protocol: self.protocol, watched: None, seed, room: None, fullness }
     }
 
     async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {
-        let (node, default_ttl, max_value) = (&self.server.node, self.default_ttl(), self.limits.max_value as u64);
+        let node = &self.server.node;
+        let default_ttl = self.default_ttl();
+        let max_value = self.limits.max_value as u64;
         let run = |room: usize| async move {
             let id = self.id(key)?;
             let mut retries = 0;
@@ -382,11 +386,11 @@ impl Database<'_> {
         output: &Output,
         retries: u32,
     ) -> bool {
-        let (max_value, timeout) = (self.limits.max_value as u64, self.write_timeout());
-        let (is_full, mut has_room) = (
-            *output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && self.elements_fit(program),
-            false,
-        );
+        let max_value = self.limits.max_value as u64;
+        let timeout = self.write_timeout();
+        let is_full =
+            *output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && self.elements_fit(program);
+        let mut has_room = false;
         let clock = &self.server.env.clock;
         let until = clock.now() + timeout / 2;
         for (id, bytes) in backlogs {
@@ -425,12 +429,13 @@ impl Database<'_> {
                 time.estimate()
             };
             *found.lock() = entry.map(|entry| entry.expires_at);
-            let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
+            let mut output = Ok(Bytes::new());
+            let is_heavy = program.is_heavy(entry);
             let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
             match entry.and_then(paged::tree_of) {
                 // If a page is still missing, the output asks for a transaction.
                 Some(_) => {
-                    _ = self.server.node.with_pages((self.bucket, self.limits.timeout), is_heavy, &mut evaluate).await
+                    _ = self.server.node.with_pages(self.bucket, self.limits.timeout, is_heavy, &mut evaluate).await
                 }
                 None => compute(is_heavy, || evaluate(&Pages::default())).await,
             }
@@ -452,7 +457,8 @@ impl Database<'_> {
     /// other can be answered by this node. A watched key is always read exactly, since the local copy can be older.
     pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
         let watched = self.watched.as_deref().filter(|watched| watched.get(key).is_some());
-        let (id, exact) = (&self.id(key)?, exact || watched.is_some());
+        let id = &self.id(key)?;
+        let exact = exact || watched.is_some();
         // The reservation only delays large values while memory is short. `HeldReplies` counts the reply, and a
         // connection that holds some must not wait for its own memory.
         let is_counted = !self.held.is_large();
@@ -484,7 +490,8 @@ impl Database<'_> {
     }
 
     async fn read_plain(&self, id: &ObjectId, timeout: Duration) -> Result<ReadAnswer, Error> {
-        let (r, sloppy) = (self.levels.read.unwrap_or(self.limits.r), self.limits.sloppy);
+        let r = self.levels.read.unwrap_or(self.limits.r);
+        let sloppy = self.limits.sloppy;
         self.server.node.get(id.clone(), ReadOptions { r, timeout, sloppy, ..ReadOptions::default() }).await
     }
 
@@ -507,7 +514,8 @@ impl Database<'_> {
 
     /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
     async fn write_plain(&self, key: &Bytes, call: Call, read_timeout: Duration) -> Result<Reply, Failure> {
-        let (id, now) = (self.id(key)?, self.time_of_write());
+        let id = self.id(key)?;
+        let now = self.time_of_write();
         // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
         let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
         let before = if reports { Some(self.read_plain(&id, read_timeout).await) } else { None };

@@ -207,7 +207,8 @@ fn unquote_word<'a>(mut line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], 
             (None, []) => return Ok(line),
             (None, [space, ..]) if space.is_ascii_whitespace() => return Ok(line),
             (None, [opening @ (b'"' | b'\''), rest @ ..]) => {
-                (quote, line) = (Some(*opening), rest);
+                quote = Some(*opening);
+                line = rest;
                 continue;
             }
             (Some(_), []) => return Err(ProtocolError::UnbalancedQuotes),

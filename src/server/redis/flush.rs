@@ -34,7 +34,8 @@ impl Session<'_> {
         if args.len() > 1 || args.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async")) {
             return Err(Failure::SYNTAX);
         }
-        let (mut databases, mut unconfigured) = (Vec::new(), Vec::new());
+        let mut databases = Vec::new();
+        let mut unconfigured = Vec::new();
         for number in numbers {
             let Some(database) = self.existing_database(number)? else {
                 unconfigured.push(number);
@@ -109,7 +110,8 @@ impl Database<'_> {
         self.delete_all(&page.keys).await?;
         let partly = |failure: Failure| failure.after_changes("some deletes have run");
         while let Some(after) = page.resume_after {
-            (range.after, range.limit) = (after, MAX_PAGE_KEYS);
+            range.after = after;
+            range.limit = MAX_PAGE_KEYS;
             page = self.page(&range).await.map_err(partly)?;
             self.delete_all(&page.keys).await.map_err(partly)?;
         }

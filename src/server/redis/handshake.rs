@@ -19,7 +19,8 @@ impl Session<'_> {
             Some(Some(_)) => return Err(Failure::ProtocolVersion),
             Some(None) => return Err(Failure::invalid("Protocol version is not an integer or out of range")),
         };
-        let (mut options, mut name) = (args.get(1..).unwrap_or_default(), None);
+        let mut options = args.get(1..).unwrap_or_default();
+        let mut name = None;
         while let [option, rest @ ..] = options {
             options = match (keyword(option).as_str(), rest) {
                 ("auth", [_, _, after @ ..]) => self.auth(&rest[..2]).map(|_| after)?,

@@ -60,7 +60,8 @@ fn assess(server: &Server, bucket: &Bucket, levels: Levels) -> Result<(), Unheal
         KeyspaceKind::Linearizable | KeyspaceKind::Unconfigured => node.can_meet_level(bucket, Level::Quorum, false),
         KeyspaceKind::LastWriteWins | KeyspaceKind::Mergeable(_) | KeyspaceKind::Siblings => {
             let defaults = server.limits.get().for_bucket(node, bucket);
-            let (read, write) = (levels.read.unwrap_or(defaults.r), levels.write.unwrap_or(defaults.w));
+            let read = levels.read.unwrap_or(defaults.r);
+            let write = levels.write.unwrap_or(defaults.w);
             [read, write].into_iter().any(|level| node.can_meet_level(bucket, level, defaults.sloppy))
         }
     };

@@ -56,7 +56,8 @@ impl Session<'_> {
     }
 
     fn section(&self, name: &str) -> String {
-        let (server, metrics) = (self.server, &self.server.metrics.redis);
+        let server = self.server;
+        let metrics = &self.server.metrics.redis;
         let uptime = server.env.clock.now().since(server.started).as_secs();
         match name {
             "Server" => format!(
@@ -97,7 +98,8 @@ impl Session<'_> {
 
     /// Describes the databases that have keys, and on which the caller has a right.
     async fn keyspace(&self, wait: Duration) -> Result<String, Failure> {
-        let (server, caller) = (self.server, self.caller("info", self.bucket())?);
+        let server = self.server;
+        let caller = self.caller("info", self.bucket())?;
         let is_shown = |bucket: &Bucket| {
             caller.can_see(bucket.as_str())
                 && server
@@ -120,7 +122,8 @@ impl Session<'_> {
         if parse_integer(&args[1]).ok_or(Failure::invalid("timeout is not an integer or out of range"))? < 0 {
             return Err(Failure::invalid("timeout is negative"));
         }
-        let (server, kind) = (self.server, self.kind());
+        let server = self.server;
+        let kind = self.kind();
         let view = server.bucket_admin()?.bucket(self.bucket()).map_err(Failure::of_read)?;
         let fewest = view.regions.values().copied().filter(|n| *n > 0).min().unwrap_or(view.n);
         let replicas = usize::from(fewest).min(server.node.status().members.len());

@@ -27,16 +27,20 @@ pub(super) struct KeyCounter(Arc<watch::Sender<State>>);
 impl KeyCounter {
     /// Returns a database's count. If a new one takes longer than `wait`, it goes on, and the last one is returned.
     pub(super) async fn get(server: &Server, database: usize, wait: Duration) -> Option<KeyCount> {
-        let (state, env) = (&server.key_counts[database].0, &server.env);
+        let state = &server.key_counts[database].0;
+        let env = &server.env;
         let began = env.clock.now();
         let is_due =
             |state: &mut State| began >= state.reusable_until && !std::mem::replace(&mut state.is_counting, true);
         if state.send_if_modified(is_due) {
-            let (state, node, clock) = (Arc::clone(state), Arc::clone(&server.node), Arc::clone(&env.clock));
+            let state = Arc::clone(state);
+            let node = Arc::clone(&server.node);
+            let clock = Arc::clone(&env.clock);
             let bucket = server.buckets[database].clone();
             let timeout = server.bucket_timeout();
             env.tasks.spawn(async move {
-                let (count, now) = (node.count(&bucket, timeout).await.ok(), clock.now());
+                let count = node.count(&bucket, timeout).await.ok();
+                let now = clock.now();
                 let reuse = if now.since(began) > QUICK { now.since(began) * REUSE_FACTOR } else { Duration::ZERO };
                 state.send_modify(|state| {
                     *state = State { last: count.or(state.last), reusable_until: now + reuse, is_counting: false };

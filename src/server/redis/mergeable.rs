@@ -17,7 +17,9 @@ use crate::protocol::types::{ObjectId, Wall};
 impl Database<'_> {
     /// Fails if a bucket of `data_type` cannot serve the command.
     pub(super) fn check_merges(&self, data_type: DataType, call: &Call) -> Result<(), Failure> {
-        let (command, bucket, merging) = (call.command.name, self.bucket.clone(), call.command.merging(&call.args));
+        let command = call.command.name;
+        let bucket = self.bucket.clone();
+        let merging = call.command.merging(&call.args);
         match (merging, merging.data_type()) {
             (Merging::Never, _) => Err(Failure::NotMergeable { command, bucket, data_type }),
             (Merging::ConditionalExpiry, _) => Err(Failure::ConditionalExpiry(bucket)),
@@ -27,7 +29,8 @@ impl Database<'_> {
     }
 
     pub(super) async fn write_mergeable(&self, data_type: DataType, key: &Bytes, call: Call) -> Result<Reply, Failure> {
-        let (id, args) = (self.id(key)?, &call.args[2..]);
+        let id = self.id(key)?;
+        let args = &call.args[2..];
         match call.command.merging(&call.args) {
             Merging::Increment(_, plan) => {
                 let answer =
@@ -70,7 +73,8 @@ impl Database<'_> {
         let read = ReadOptions { r, sloppy, timeout: write.timeout, ..ReadOptions::default() };
         let seen = self.server.node.get(id, read).await.map_err(Failure::of_read)?;
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
-        let (program, now) = (Program::single(call.args, self.protocol, 0), self.time_of_write());
+        let program = Program::single(call.args, self.protocol, 0);
+        let now = self.time_of_write();
         let run = || program.run(entry.as_ref(), Version::default(), Context::unlimited(now, &Pages::default()));
         let ran = compute(program.is_heavy(entry.as_ref()), run).await;
         let (change, reply) = ran.map_err(|rejection| self.failure_of(rejection))?;
@@ -82,7 +86,9 @@ impl Database<'_> {
             (change, _) => change,
         };
         if let Some(request) = request_for(change) {
-            let (ttl, context, floor) = (request.options.ttl, Some(seen.context), Some(seen.floor));
+            let ttl = request.options.ttl;
+            let context = Some(seen.context);
+            let floor = Some(seen.floor);
             self.submit(request.with_options(WriteOptions { ttl, context, floor, ..write })).await?;
         }
         Ok(Reply::Encoded(reply))

@@ -50,7 +50,8 @@ impl<'a> Session<'a> {
 
     /// Checks the bucket's size, and waits for its rate and the token's. A transaction is checked once, at `EXEC`.
     pub(super) async fn check_limits(&mut self, call: &Call, queue: Queue) -> Result<(), Failure> {
-        let (meter, client) = (&self.server.meter, Client::current());
+        let meter = &self.server.meter;
+        let client = Client::current();
         if !meter.may_refuse(&client) || self.transaction.queues(call) {
             return Ok(());
         }

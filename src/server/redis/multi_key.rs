@@ -13,7 +13,8 @@ use crate::datatypes::redis::{Reply, ValueType};
 
 impl Database<'_> {
     pub(super) async fn run_on_keys(&self, call: Call) -> Result<Reply, Failure> {
-        let (args, is_refused) = (&call.args[1..], self.server.refuse_cross_key && call.is_write());
+        let args = &call.args[1..];
+        let is_refused = self.server.refuse_cross_key && call.is_write();
         let mut is_too_large = false;
         if self.has_transactions() {
             match self.run_atomically(vec![call.clone()], None).await {
@@ -40,7 +41,8 @@ impl Database<'_> {
 
     /// Runs writes of one key each in order, and stops at the first failure.
     async fn write_in_parts(&self, calls: &[Call]) -> Result<Vec<Reply>, Failure> {
-        let (mut parts, mut replies) = (Parts::new(self), Vec::with_capacity(calls.len()));
+        let mut parts = Parts::new(self);
+        let mut replies = Vec::with_capacity(calls.len());
         while replies.len() < calls.len() {
             for result in parts.run_next(&calls[replies.len()..]).await {
                 replies.push(result.map_err(|failure| match replies.len() {
@@ -73,7 +75,8 @@ impl Database<'_> {
     }
 
     async fn count_existing(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
-        let (mut count, metrics) = (0, &self.server.metrics.redis);
+        let mut count = 0;
+        let metrics = &self.server.metrics.redis;
         for keys in keys.chunks(MAX_IN_FLIGHT) {
             count += self.types_of(keys).await?.iter().flatten().count();
         }
@@ -94,7 +97,8 @@ impl Database<'_> {
     /// Deletes keys, and returns how many had a value.
     pub(super) async fn delete_all(&self, keys: &[Bytes]) -> Result<usize, Failure> {
         let keys = Vec::from_iter(BTreeSet::from_iter(keys));
-        let (mut deleted, mut may_have_changed) = (0, false);
+        let mut deleted = 0;
+        let mut may_have_changed = false;
         for keys in keys.chunks(MAX_IN_FLIGHT) {
             let mut failed = None;
             for result in join_all(keys.iter().map(|key| self.delete(key))).await {

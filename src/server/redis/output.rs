@@ -30,7 +30,8 @@ pub(super) struct Output<'a> {
 
 impl<'a> Output<'a> {
     pub(super) fn new(budget: &'a Arc<ResponseBudget>) -> Self {
-        let (chunks, buffer) = (VecDeque::new(), Vec::new());
+        let chunks = VecDeque::new();
+        let buffer = Vec::new();
         Self { budget, chunks, chunk_bytes: 0, buffer, needs_flush: false, is_over_budget: false }
     }
 

@@ -65,7 +65,8 @@ async fn run_all(session: &Session<'_>, calls: Vec<Call>) -> Results {
 }
 
 async fn run_in_order(database: &Database<'_>, calls: &[Call]) -> Results {
-    let (mut parts, mut results) = (Parts::new(database), Vec::with_capacity(calls.len()));
+    let mut parts = Parts::new(database);
+    let mut results = Vec::with_capacity(calls.len());
     while results.len() < calls.len() {
         results.extend(parts.run_next(&calls[results.len()..]).await);
         if !database.server.error_replies
@@ -120,7 +121,8 @@ impl<'a, 'b> Parts<'a, 'b> {
     }
 
     fn len_of_part(&self, calls: &[Call]) -> usize {
-        let (database, first) = (self.database, &calls[0]);
+        let database = self.database;
+        let first = &calls[0];
         let is_shareable =
             |call: &&Call| database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok());
         let calls = &calls[..calls.iter().take(self.max_commands).take_while(is_shareable).count()];

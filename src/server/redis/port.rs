@@ -41,8 +41,10 @@ impl Port {
     }
 
     async fn serve_until_drained(&self, listener: TcpListener) {
-        let (server, stop) = (Arc::clone(&self.server), self.shutdown.child_token());
-        let (env, metrics) = (server.env.clone(), Arc::clone(&server.metrics));
+        let server = Arc::clone(&self.server);
+        let stop = self.shutdown.child_token();
+        let env = server.env.clone();
+        let metrics = Arc::clone(&server.metrics);
         let socket = TcpSocket::new(listener, env.clone());
         #[cfg(feature = "tls")]
         let socket = crate::server::listener::tls::TlsListener::new(
@@ -51,7 +53,8 @@ impl Port {
             env.clone(),
             |cause| format!("-ERR {cause}; use rediss:// or --tls\r\n").into_bytes(),
         );
-        let (connections, limits) = (Arc::clone(&self.connections), self.limits.clone());
+        let connections = Arc::clone(&self.connections);
+        let limits = self.limits.clone();
         let stop_when_drained = async {
             tokio::select! {
                 biased;

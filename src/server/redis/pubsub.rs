@@ -101,7 +101,8 @@ impl Server {
 
     /// Runs `PUBSUB`.
     pub(super) async fn describe_channels(&self, args: &[Bytes]) -> Result<Reply, Failure> {
-        let (subcommand, args) = (keyword(&args[0]), &args[1..]);
+        let subcommand = keyword(&args[0]);
+        let args = &args[1..];
         args.iter().try_for_each(|name| CommandError::check_message(name, b""))?;
         let kind = if subcommand.starts_with("shard") { TopicKind::ShardChannel } else { TopicKind::Channel };
         let matching = Selection::Matching(args.first().cloned().unwrap_or(Bytes::from_static(b"*")));
@@ -135,10 +136,12 @@ impl Session<'_> {
     pub(super) fn change_subscriptions(
         &mut self,
         call: &Call,
-        (kind, adds): (TopicKind, bool),
+        kind: TopicKind,
+        adds: bool,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let (command, mut names) = (call.command.name, call.args[1..].to_vec());
+        let command = call.command.name;
+        let mut names = call.args[1..].to_vec();
         names.iter().try_for_each(|name| CommandError::check_message(name, b""))?;
         if names.is_empty() {
             names.extend(self.subscriptions.names[kind as usize].iter().cloned());
@@ -162,7 +165,9 @@ impl Session<'_> {
 
     /// Moves the pushes that are in the mailbox to the output, or as many as keep that small.
     pub(super) fn queue_pushes(&self, is_subscribed: bool, needs_all: bool, output: &mut Output<'_>) {
-        let (mailbox, channels, mut may_listen) = (&self.client.mailbox, &self.server.channels, false);
+        let mailbox = &self.client.mailbox;
+        let channels = &self.server.channels;
+        let mut may_listen = false;
         for push in (0..mailbox.len()).map_while(|_| mailbox.pop()) {
             // The token may have lost its right since the subscription.
             if matches!(push, Push::Message(..))

@@ -169,7 +169,8 @@ pub(super) async fn sweep(server: Weak<Server>, env: Env) {
 
 /// Lists a database's records. A connection has at most one in use.
 async fn list_records(server: &Server, bucket: &Bucket) -> Result<Vec<ObjectId>, Error> {
-    let (hidden, mut records) = (bucket.hidden(), Vec::new());
+    let hidden = bucket.hidden();
+    let mut records = Vec::new();
     let mut range = KeyRange { prefix: PREFIX.into(), after: Bytes::new(), limit: MAX_PAGE_KEYS };
     loop {
         let page = server.node.keys(&hidden, &range, server.bucket_timeout()).await?;
@@ -181,7 +182,8 @@ async fn list_records(server: &Server, bucket: &Bucket) -> Result<Vec<ObjectId>,
 
 /// Deletes a database's records, so that no element returns after a flush. Returns whether it had any.
 pub(super) async fn delete_records(database: &Database<'_>) -> Result<bool, Failure> {
-    let (server, mut has_deleted) = (database.server, false);
+    let server = database.server;
+    let mut has_deleted = false;
     if server.redeliver_pops && database.kind == KeyspaceKind::Linearizable {
         for record in list_records(server, database.bucket).await.map_err(Failure::of_read)? {
             let deleted = server.node.apply(record, Operation::new(Action::Delete), server.bucket_timeout()).await;

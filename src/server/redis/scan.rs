@@ -91,7 +91,8 @@ impl Database<'_> {
 
     /// Returns the keys that match a pattern. It stops listing once it has `enough`.
     pub(super) async fn keys_matching(&self, pattern: &Bytes, enough: usize) -> Result<Vec<Bytes>, Failure> {
-        let (mut keys, mut range) = (Vec::new(), range_of(pattern)?);
+        let mut keys = Vec::new();
+        let mut range = range_of(pattern)?;
         loop {
             let page = self.page(&range).await?;
             let matching = matching(pattern, page.keys).await;

@@ -98,11 +98,13 @@ impl Server {
         Services { node, signals, broker, directory, meter }: Services,
         options: &RedisOptions,
         limits: Setting<RequestLimits>,
-        (bodies, responses): (Arc<BodyBudget>, Arc<ResponseBudget>),
+        bodies: Arc<BodyBudget>,
+        responses: Arc<ResponseBudget>,
         metrics: Arc<Metrics>,
         env: Env,
     ) -> Arc<Self> {
-        let (security, view) = (node.security(), Arc::clone(&node));
+        let security = node.security();
+        let view = Arc::clone(&node);
         let buckets = options.buckets().expect("the node checks its options before it starts");
         let server = Arc::new(Self {
             access: AccessControl::new(view, Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock)),

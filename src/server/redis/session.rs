@@ -118,10 +118,13 @@ impl<'a> Session<'a> {
     pub(super) fn share_details(&self) {
         let Details { database, protocol, last_command, last_active, subscriptions, queued, is_tracking, .. } =
             &mut *self.client.details();
-        (*database, *protocol, *last_command, *last_active) =
-            (self.selected, self.protocol, self.last_command, self.server.env.clock.now());
-        (*subscriptions, *queued, *is_tracking) =
-            (self.subscriptions.counts(), self.transaction.queued_commands(), self.tracking.is_some());
+        *database = self.selected;
+        *protocol = self.protocol;
+        *last_command = self.last_command;
+        *last_active = self.server.env.clock.now();
+        *subscriptions = self.subscriptions.counts();
+        *queued = self.transaction.queued_commands();
+        *is_tracking = self.tracking.is_some();
     }
 
     /// Answers `GET` from this node's cache without allocating.
@@ -238,8 +241,8 @@ impl<'a> Session<'a> {
         if let Some(wait) = wait {
             return Box::pin(self.run_or_wait(call, wait)).await;
         }
-        if let Some(change) = subscription_change(call.command.name) {
-            return self.change_subscriptions(&call, change, output).map(|()| None);
+        if let Some((kind, adds)) = subscription_change(call.command.name) {
+            return self.change_subscriptions(&call, kind, adds, output).map(|()| None);
         }
         let result = match (call.command.name, &call.args[1..]) {
             ("exec", _) => Box::pin(self.exec()).await,

@@ -48,7 +48,8 @@ pub(super) struct Socket<'a, Io> {
 
 impl<'a, Io: Stream> Socket<'a, Io> {
     pub(super) fn new(io: Io, server: &'a Server, limits: ServeLimits) -> Self {
-        let (input, output) = (Vec::new(), Output::new(&server.responses));
+        let input = Vec::new();
+        let output = Output::new(&server.responses);
         Self {
             io,
             input,
@@ -153,7 +154,8 @@ impl<'a, Io: Stream> Socket<'a, Io> {
 
     /// Counts the buffered commands against the node's budget, and ends the connection if they do not fit.
     pub(super) fn reserve_memory(&mut self, session: &Session<'a>) {
-        let (server, bytes) = (session.server, self.input.len() + session.transaction.queued_bytes());
+        let server = session.server;
+        let bytes = self.input.len() + session.transaction.queued_bytes();
         self.reservation = None;
         if bytes <= SMALL_BODY_BYTES || self.state != InputState::Incomplete {
             return;

@@ -50,7 +50,9 @@ impl Session<'_> {
     pub(super) async fn set_tracking(&mut self, switch: &Bytes, options: &[Bytes]) -> Result<Reply, Failure> {
         let mut reader =
             Reader { client: Arc::clone(self.client), target: Arc::clone(self.client), prefixes: Vec::new() };
-        let (mut options, mut mode, mut skips_own_writes) = (options.iter(), Mode::AllReads, false);
+        let mut options = options.iter();
+        let mut mode = Mode::AllReads;
+        let mut skips_own_writes = false;
         while let Some(option) = options.next() {
             let mut value = || options.next().ok_or(Failure::SYNTAX);
             match (keyword(option).as_str(), mode) {
@@ -142,7 +144,9 @@ impl Session<'_> {
     /// Records the keys of a command or a transaction. It must run before the connection next sends its pushes.
     pub(super) fn track(&mut self, calls: &[Call]) {
         let Some(tracking) = &mut self.tracking else { return };
-        let (tracker, database, id) = (tracking.tracker, self.selected, self.client.id);
+        let tracker = tracking.tracker;
+        let database = self.selected;
+        let id = self.client.id;
         let is_tracked = std::mem::take(&mut tracking.has_exception) == (tracking.mode == Mode::OptIn);
         for call in calls {
             if call.is_write() && !tracking.skips_own_writes {

@@ -91,7 +91,8 @@ impl Transaction {
     }
 
     pub(super) fn queue(&mut self, call: Call) -> Result<Reply, Failure> {
-        let (queue, Limits { arguments, bytes }) = (self.queue.get_or_insert_default(), Limits::AUTHENTICATED);
+        let queue = self.queue.get_or_insert_default();
+        let Limits { arguments, bytes } = Limits::AUTHENTICATED;
         queue.arguments += call.args.len();
         queue.bytes += call.size();
         let failure = if matches!(call.command.name, "select" | "auth" | "hello")
@@ -152,7 +153,8 @@ impl Session<'_> {
                 "a connection can watch {limit} MiB of keys, at {BYTES_PER_WATCH} bytes plus the name each"
             )));
         }
-        let (database, mut new) = (&self.database().await?, Vec::with_capacity(keys.len()));
+        let database = &self.database().await?;
+        let mut new = Vec::with_capacity(keys.len());
         database.check_supports(call)?;
         for keys in keys.chunks(MAX_IN_FLIGHT) {
             let watch =
@@ -165,7 +167,8 @@ impl Session<'_> {
 
     pub(super) async fn exec(&mut self) -> Result<Reply, Failure> {
         let queue = self.transaction.queue.take().ok_or(Failure::invalid("EXEC without MULTI"))?;
-        let (calls, watch) = (queue.calls, std::mem::take(&mut self.transaction.watch));
+        let calls = queue.calls;
+        let watch = std::mem::take(&mut self.transaction.watch);
         if queue.has_error {
             return Err(Failure::Aborted("of previous errors."));
         }
@@ -185,13 +188,14 @@ impl Session<'_> {
         };
         let needs_database =
             uses_all_keys || watched.is_some() || calls.iter().any(|call| call.keys().next().is_some());
-        let database = match needs_database {
-            true => Some(self.database().await?),
+        let database = if needs_database {
+            Some(self.database().await?)
+        } else {
             // A script may use keys that it does not declare.
-            false => match self.existing_database(self.selected) {
+            match self.existing_database(self.selected) {
                 Ok(Some(own)) if own.kind.is_atomic() => Some(self.database().await?),
                 _ => None,
-            },
+            }
         };
         if let Some(database) = &database {
             calls.iter().try_for_each(|call| database.check_supports(call))?;
@@ -206,7 +210,8 @@ impl Session<'_> {
         {
             return Err(Failure::Aborted(NOT_ISOLATED));
         }
-        let (mut steps, mut scripts) = (Vec::with_capacity(calls.len()), self.server.scripts.stage());
+        let mut steps = Vec::with_capacity(calls.len());
+        let mut scripts = self.server.scripts.stage();
         for call in calls {
             steps.push(Step::prepare(call, &mut scripts).await);
         }
@@ -256,8 +261,10 @@ impl Session<'_> {
 
     /// Runs the commands in parts. As in Redis, an error does not stop the others, but a failure of the cluster does.
     async fn exec_in_order(&mut self, database: Option<&Database<'_>>, steps: Vec<Step>) -> Result<Reply, Failure> {
-        let (mut replies, mut has_written) = (Vec::with_capacity(steps.len()), false);
-        let (mut parts, mut steps) = (database.map(Parts::new), VecDeque::from(steps));
+        let mut replies = Vec::with_capacity(steps.len());
+        let mut has_written = false;
+        let mut parts = database.map(Parts::new);
+        let mut steps = VecDeque::from(steps);
         while let Some(first) = steps.front() {
             let calls: Vec<_> = steps.iter().map_while(Step::on_keys).take(Parts::MAX_COMMANDS).cloned().collect();
             let writes = matches!(first, Step::Run(call) if call.is_write());

@@ -95,7 +95,8 @@ impl Object {
         context: &mut VersionVector,
         at: u64,
         linger: u64,
-        (digested, name): (&IndexedHistory<'_>, Name<'_>),
+        digested: &IndexedHistory<'_>,
+        name: Name<'_>,
         before: &BTreeSet<u64>,
     ) {
         let dots = digested.dots.get(&name);
@@ -163,7 +164,7 @@ pub fn restore_collected_dots(lines: &[Line], linger: Duration, lww: Option<&str
                 let seen = answered.seen.iter_mut().filter(|_| op.is_write());
                 for vector in answered.context.iter_mut().chain(seen) {
                     past.add_superseded(vector);
-                    object.add_collected_dots(vector, line.at, linger, (&digested, name), &before);
+                    object.add_collected_dots(vector, line.at, linger, &digested, name, &before);
                     past.add_superseded(vector);
                 }
                 object.record_unattributed_dots(line.at, reported.iter(), digested.dots.get(&name));
@@ -300,7 +301,8 @@ mod tests {
     #[test]
     fn rejects_pruning_of_live_entry() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", Some("a1"), "a1");
         h.wrote(y, "b2", None, "a1 b2");
         h.get(2, "b2", "b2=y");
@@ -310,7 +312,8 @@ mod tests {
     #[test]
     fn accepts_pruning_of_lww_loser() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", Some("a1"), "a1");
         h.wrote(y, "b2", None, "a1 b2");
         h.get(2, "b2", "b2=y");
@@ -363,7 +366,8 @@ mod tests {
     #[test]
     fn rejects_live_sibling_collected_with_tombstone() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", Some("a1"), "a1");
         h.wrote(y, "b1", None, "a1 b1");
         let gone = h.delete(1, Some("a1"));

@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn accepts_final_state_with_all_acknowledged_writes() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b1", None, "b1");
         h.info(h.put(1, "maybe", None));
@@ -159,7 +160,8 @@ mod tests {
     #[test]
     fn rejects_acknowledged_element_missing_on_one_node() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b1", None, "b1");
         h.last("a1 b1", "a1=x b1=y");
@@ -248,7 +250,8 @@ mod tests {
     #[test]
     fn blind_delete_removes_only_observed_siblings() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(1, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(1, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b1", None, "b1");
         let seen_x_only = h.delete(2, None);

@@ -97,7 +97,8 @@ impl Op<'_> {
         if !self.supersedes_seen() {
             return Some(VersionVector::new());
         }
-        let (dot, seen) = (self.dot?, self.answered()?.seen.as_ref()?);
+        let dot = self.dot?;
+        let seen = self.answered()?.seen.as_ref()?;
         Some(without(seen, dot))
     }
 }
@@ -273,7 +274,8 @@ pub fn converge(
                 Ok(object) => format!("{object:?}"),
                 Err(error) => error.to_string(),
             };
-            let (one, two) = (show(record), show(bytes));
+            let one = show(record);
+            let two = show(bytes);
             violations
                 .push(violation("diverged", format!("{first} and {other} store different objects: {one}, {two}")));
         }
@@ -312,7 +314,8 @@ pub(super) mod builder {
         }
 
         fn invoke(&self, client: u32, verb: Verb, level: u8, context: Option<&str>) -> Invoke {
-            let (bucket, key) = ("b".to_owned(), "k".to_owned());
+            let bucket = "b".to_owned();
+            let key = "k".to_owned();
             let context = context.map(vector);
             Invoke {
                 client,
@@ -355,7 +358,8 @@ pub(super) mod builder {
 
         /// Completes a write with its dot, the context returned to the client and the object's full version vector.
         pub(crate) fn wrote(&self, op: u64, dot_text: &str, context: Option<&str>, seen: &str) {
-            let (context, seen) = (context.map(vector), Some(vector(seen)));
+            let context = context.map(vector);
+            let seen = Some(vector(seen));
             self.0.end(
                 self.1.get(),
                 op,
@@ -395,7 +399,8 @@ pub(super) mod builder {
             let shown = shown.split_whitespace().map(|pair| pair.split_once('=').unwrap());
             let value = |value: &str| (value != "-").then(|| value.to_owned());
             let shown = shown.map(|(dot_text, v)| Shown { dot: dot(dot_text), value: value(v) }).collect();
-            let (context, seen) = (Some(vector(context)), Some(vector(context)));
+            let seen = Some(vector(context));
+            let context = Some(vector(context));
             self.0.end(self.1.get(), op, Event::Ok(Answered { dot: None, context, seen, shown }));
         }
 

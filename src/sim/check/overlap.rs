@@ -325,7 +325,8 @@ mod tests {
     #[test]
     fn rejects_silently_dropped_sibling() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b1", None, "a1 b1");
         h.get(3, "a1 b1", "b1=y");
@@ -378,7 +379,8 @@ mod tests {
     #[test]
     fn blind_delete_removes_only_observed_siblings() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(1, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(1, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b1", None, "b1");
         let seen_x_only = h.delete(2, None);
@@ -418,7 +420,8 @@ mod tests {
     #[test]
     fn lww_may_drop_only_the_older_write() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "b2", None, "a1 b2");
         h.get(3, "a1 b2", "b2=y");
@@ -435,7 +438,8 @@ mod tests {
     #[test]
     fn rejects_reused_or_duplicate_dots() {
         let h = HistoryBuilder::default();
-        let (x, y) = (h.put(1, "x", None), h.put(2, "y", None));
+        let x = h.put(1, "x", None);
+        let y = h.put(2, "y", None);
         h.wrote(x, "a1", None, "a1");
         h.wrote(y, "a1", None, "a1");
         assert!(rules_broken(&h).contains(&"dot-reused"));

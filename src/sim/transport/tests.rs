@@ -76,8 +76,10 @@ impl Pair {
     fn new(time: SimTime, seed: u64, base: Link, latency: Duration) -> Self {
         let tasks = Tasks::default();
         let net = SimNet::new(time, seed, base, &tasks);
-        let (clock_a, clock_b) = (SimClock::new(time), SimClock::new(time));
-        let (a, b) = (SimTransport::new(&net, clock_a.clone()), SimTransport::new(&net, clock_b.clone()));
+        let clock_a = SimClock::new(time);
+        let clock_b = SimClock::new(time);
+        let a = SimTransport::new(&net, clock_a.clone());
+        let b = SimTransport::new(&net, clock_b.clone());
         let echo_b = echo(&clock_b, latency, None);
         a.serve(hello("a", 1), echo(&clock_a, latency, None));
         b.serve(hello("b", 2), echo_b.clone());

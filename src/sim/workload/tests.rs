@@ -176,7 +176,8 @@ fn history_of(seed: u64, bug: StoreBug) -> Vec<history::Line> {
         let tasks = Tasks::default();
         let (done, mut left) = tokio::sync::mpsc::channel::<()>(1);
         for (client, steps) in Plan::generate(seed, &options()).clients.into_iter().enumerate() {
-            let (runner, done) = (runner.clone(), done.clone());
+            let runner = runner.clone();
+            let done = done.clone();
             tasks.spawn(async move {
                 runner.client(client as u32, &steps).await;
                 drop(done);

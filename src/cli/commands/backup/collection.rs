@@ -55,11 +55,14 @@ impl CollectionWriter<'_> {
 
     async fn send(&self, key: &Key, entry: &Entry, root: &Root, tree: String) -> Result<PagesOutcome, BackupError> {
         let Loader { client, bucket, skips_existing, .. } = self.loader;
-        let (key_b64, overwrite) = (to_base64(key.as_bytes()), !skips_existing);
+        let key_b64 = to_base64(key.as_bytes());
+        let overwrite = !skips_existing;
         let mut document = PagesDocument { key_b64, tree, pages: Vec::new(), entry_b64: None, overwrite };
         let mut numbers = 0..root.next_page();
         loop {
-            let (contents, source, tree) = (Arc::clone(self.contents), self.target.source.clone(), root.tree);
+            let contents = Arc::clone(self.contents);
+            let source = self.target.source.clone();
+            let tree = root.tree;
             let read = move || read_pages(&contents, &source, tree, &mut numbers).map(|pages| (pages, numbers));
             let read = tokio::task::spawn_blocking(read).await;
             (document.pages, numbers) = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
@@ -81,7 +84,8 @@ fn read_pages(
     tree: TreeId,
     numbers: &mut std::ops::Range<usize>,
 ) -> Result<Vec<(usize, String)>, BackupError> {
-    let (mut pages, mut bytes) = (Vec::new(), 0);
+    let mut pages = Vec::new();
+    let mut bytes = 0;
     while pages.len() < MAX_PAGES
         && bytes < BATCH_BYTES
         && let Some(number) = numbers.next()

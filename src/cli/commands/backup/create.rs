@@ -116,7 +116,7 @@ pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if let Err(error) = client.record_backup(&manifest.snapshot.began).await {
         warn("warning:", &format!("the backup is complete, but its metric is not updated: {}", error.detail));
     }
-    report(&name, &manifest, uploader.meter.done(), args.admin.reach.output)
+    report(&name, &manifest, uploader.meter.done(), args.admin.connection.output)
 }
 
 /// Reads a snapshot that does not exist, so that a wrong endpoint or a missing right costs no real one.

@@ -20,7 +20,7 @@ pub(super) async fn remove_cut_off(args: &mut AdminArgs) -> bool {
     let reached = |status: &Status| status.members.iter().filter(|member| member.state != "down").count();
     let most = statuses.iter().flatten().map(reached).max().unwrap_or(0);
     let is_cut_off = |status: &Status| reached(status) < most && 2 * reached(status) <= status.members.len();
-    let is_paired = args.reach.endpoints.len() == urls.len();
+    let is_paired = args.connection.endpoints.len() == urls.len();
     let before = urls.len();
     args.admin = urls;
     for (index, status) in statuses.into_iter().enumerate().rev() {
@@ -28,7 +28,7 @@ pub(super) async fn remove_cut_off(args: &mut AdminArgs) -> bool {
         note(&format!("not using {}, which reaches no majority of the members", status.node));
         args.admin.remove(index);
         if is_paired {
-            args.reach.endpoints.remove(index);
+            args.connection.endpoints.remove(index);
         }
     }
     args.admin.len() < before
@@ -36,6 +36,6 @@ pub(super) async fn remove_cut_off(args: &mut AdminArgs) -> bool {
 
 async fn status_at(args: &AdminArgs, url: &str) -> Option<Status> {
     let mut one = AdminArgs { admin: vec![url.to_owned()], ..args.clone() };
-    one.reach.timeout = STATUS_TIMEOUT;
+    one.connection.timeout = STATUS_TIMEOUT;
     admin_client(&one).ok()?.status().await.ok()
 }

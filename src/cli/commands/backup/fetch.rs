@@ -26,11 +26,12 @@ pub(super) async fn fetch_parts(
     parts: &[(&Part, PathBuf)],
     harmless: fn(&BackupError) -> bool,
 ) -> Result<(), Failure> {
-    let (stored, meter) = (repository.stored().await?, Meter::default());
+    let stored = repository.stored().await?;
+    let meter = Meter::default();
     parts.iter().for_each(|(part, _)| meter.expect(part.bytes()));
     let fetch = async {
         for (part, to) in parts {
-            let problems = download((repository, &stored), (manifest, part), to, &meter).await?;
+            let problems = download(repository, &stored, manifest, part, to, &meter).await?;
             if let Some(problem) = problems.into_iter().find(|problem| !harmless(problem)) {
                 return Err(problem.into());
             }
@@ -49,7 +50,8 @@ pub(in crate::cli::commands) async fn fetch_member(
 ) -> Result<PathBuf, Failure> {
     let repository = Repository::open(url.parse()?, DEFAULT_RETRY).await?;
     let manifest = repository.backup(name).await?;
-    let (part, to) = (manifest.part(member)?, prepare()?);
+    let part = manifest.part(member)?;
+    let to = prepare()?;
     fetch_parts(&repository, &manifest, &[(part, to.clone())], |_| false).await?;
     super::warn_of_absent(&manifest);
     Ok(to)

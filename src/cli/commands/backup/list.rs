@@ -77,7 +77,8 @@ impl<'a> Listed<'a> {
 
 pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
     let repository = args.repository.open().await?;
-    let (manifests, stored) = (repository.manifests().await?, repository.stored().await?);
+    let manifests = repository.manifests().await?;
+    let stored = repository.stored().await?;
     // A command without the right to delete leaves the unfinished manifest of a complete backup.
     let is_leftover = |record: &Record| {
         !record.is_complete() && manifests.iter().any(|(other, _)| other.is_complete() && other.name() == record.name())

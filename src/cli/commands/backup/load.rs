@@ -40,7 +40,9 @@ pub(super) async fn load(
     target: &Target<'_>,
     view: &BucketView,
 ) -> Result<Totals, Failure> {
-    let (env, progress, retry_for) = (Env::real(), Arc::new(Progress::for_restore()), args.repository.retry_for);
+    let env = Env::real();
+    let progress = Arc::new(Progress::for_restore());
+    let retry_for = args.repository.retry_for;
     if target.is_cache() {
         return Ok(progress.finish());
     }
@@ -73,7 +75,8 @@ pub(super) async fn load(
         has_majority: target.manifest.check_majority(&target.source, &args.without).is_ok(),
         progress: Arc::clone(&progress),
     };
-    let (source, prefix) = (target.source.clone(), args.prefix.clone());
+    let source = target.source.clone();
+    let prefix = args.prefix.clone();
     let reading = tokio::task::spawn_blocking(move || reader.read(&source, prefix.as_bytes(), &sender));
     let work = stream::poll_fn(|context| queue.poll_recv(context)).map(Ok);
     let stored = work.try_for_each_concurrent(usize::from(args.concurrency), async |work| match work {
@@ -103,9 +106,12 @@ impl Reader {
     ///
     /// The locks of transactions are ignored: a snapshot has only those of attempts that never committed.
     fn read(&self, bucket: &Bucket, prefix: &[u8], queue: &Sender<Work>) -> Result<(), BackupError> {
-        let (clock, mut batch, mut bytes) = (Env::real().clock, Batch::new(), 0);
+        let clock = Env::real().clock;
+        let mut batch = Batch::new();
+        let mut bytes = 0;
         for found in self.contents.objects(bucket, prefix).take_while(|_| !queue.is_closed()) {
-            let ((key, object), now) = (found?, clock.wall());
+            let (key, object) = found?;
+            let now = clock.wall();
             let siblings = views(&object, now);
             if siblings.is_empty() {
                 continue;

@@ -12,8 +12,8 @@ const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn with_progress<T>(label: &'static str, meter: &Meter, work: impl Future<Output = T>) -> T {
-    let (bar, clock) =
-        (ProgressBar::no_length().with_prefix(label).with_finish(ProgressFinish::AndClear), Env::real().clock);
+    let bar = ProgressBar::no_length().with_prefix(label).with_finish(ProgressFinish::AndClear);
+    let clock = Env::real().clock;
     if let Ok(style) = ProgressStyle::with_template("{prefix} [{wide_bar}] {bytes}/{total_bytes} {bytes_per_sec} {eta}")
     {
         bar.set_style(style.progress_chars("=> "));

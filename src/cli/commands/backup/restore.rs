@@ -76,8 +76,11 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     remove_cut_off(&mut args.admin).await;
-    let (only, into) = (args.bucket.as_deref().map(parse_bucket), args.into.as_deref().map(parse_bucket));
-    let (only, into, client) = (only.transpose()?, into.transpose()?, admin_client(&args.admin)?);
+    let only = args.bucket.as_deref().map(parse_bucket);
+    let into = args.into.as_deref().map(parse_bucket);
+    let only = only.transpose()?;
+    let into = into.transpose()?;
+    let client = admin_client(&args.admin)?;
     let repository = args.repository.open().await?;
     let manifest = repository.backup(&args.name).await?;
     let parts = manifest.parts_without(&args.without)?;
@@ -193,7 +196,8 @@ async fn restore_all(
     targets: &[Target<'_>],
     mut failed: FailedBuckets<'_>,
 ) -> Result<(), Failure> {
-    let (mut reports, mut rejected) = (Vec::new(), 0);
+    let mut reports = Vec::new();
+    let mut rejected = 0;
     let again = if args.overwrite { "run the command again" } else { "run the command again with --skip-existing" };
     for target in targets {
         let incomplete = |failure: Failure| Failure {
@@ -230,7 +234,7 @@ async fn restore_all(
         }
     }
     let names: Vec<_> = failed.failures.keys().map(Bucket::as_str).collect();
-    if args.admin.reach.output == Some(Format::Json) {
+    if args.admin.connection.output == Some(Format::Json) {
         print(&json(&serde_json::json!({ "buckets": reports, "failed": names }))?)?;
     }
     if let Some(first) = failed.failures.values().next() {

@@ -78,8 +78,8 @@ impl<'a> Target<'a> {
         {
             let setting =
                 |kind, mode| if kind == Some(BucketKind::Cache) { "role=cache".into() } else { format!("mode={mode}") };
-            let (was, is) =
-                (setting(Some(self.original().kind()), self.original().mode_name()), setting(view.kind(), &view.mode));
+            let was = setting(Some(self.original().kind()), self.original().mode_name());
+            let is = setting(view.kind(), &view.mode);
             let text = format!("{source} has {was} in the backup, but {bucket} exists with {is}");
             let next = format!("restore --into another bucket, or first `quorate bucket delete {bucket}`");
             return Err(Failure::new(Exit::Condition, text, next));
@@ -118,7 +118,8 @@ impl<'a> Target<'a> {
 
     /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.
     pub(super) async fn prepare(&self) -> Result<BucketView, Failure> {
-        let (Self { client, bucket, .. }, view) = (self, self.view().await?);
+        let Self { client, bucket, .. } = self;
+        let view = self.view().await?;
         if view.configured || !self.original().is_configured() && view.kind() == Some(self.original().kind()) {
             return Ok(view);
         }
@@ -182,8 +183,8 @@ impl<'a> Target<'a> {
         let original = self.original();
         let recorded = self.recorded();
         let mut settings = recorded.map(BucketDetails::settings).unwrap_or_default();
-        let (followed, defaults) =
-            (recorded.map_or(&[][..], |details| &details.view.defaults), serde_json::json!(defaults));
+        let followed = recorded.map_or(&[][..], |details| &details.view.defaults);
+        let defaults = serde_json::json!(defaults);
         settings.retain(|name, value| {
             let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
             is_own && !value.is_null()

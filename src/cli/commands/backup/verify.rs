@@ -37,23 +37,27 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
         Some(name) => name,
         None => newest(&repository).await?,
     };
-    let (manifest, stored, meter) = (repository.backup(&name).await?, repository.stored().await?, Meter::default());
+    let manifest = repository.backup(&name).await?;
+    let stored = repository.stored().await?;
+    let meter = Meter::default();
     manifest.parts.iter().for_each(|part| meter.expect(part.bytes()));
     let mut problems: Vec<_> = repository.check_manifests(&name).await?.iter().map(ToString::to_string).collect();
     for part in &manifest.parts {
         let scratch = [ScratchDir::new("quorate-backup")?, ScratchDir::new("quorate-verify")?];
         check_space(scratch[0].path(), part.bytes())?;
-        let checked = check((&repository, &stored), (&manifest, part), &scratch, &meter);
+        let checked = check(&repository, &stored, &manifest, part, &scratch, &meter);
         problems.extend(with_progress("verify", &meter, checked).await?.iter().map(ToString::to_string));
     }
     if problems.is_empty() {
-        problems.extend(check_spares((&repository, &stored), &manifest).await?.iter().map(ToString::to_string));
+        problems.extend(check_spares(&repository, &stored, &manifest).await?.iter().map(ToString::to_string));
     }
     if args.output == Some(Format::Json) {
-        let (intact, absent) = (problems.is_empty(), absent_names(&manifest));
+        let intact = problems.is_empty();
+        let absent = absent_names(&manifest);
         print(&json(&serde_json::json!({"name": name, "intact": intact, "absent": absent, "problems": problems}))?)?;
     } else if problems.is_empty() {
-        let (parts, files) = (manifest.parts.len(), manifest.files().count());
+        let parts = manifest.parts.len();
+        let files = manifest.files().count();
         print(format!("{name}: ok ({parts} parts, {files} files, {})\n", size(meter.total())).as_bytes())?;
     } else {
         let lines: String = problems.iter().map(|problem| format!("  {}\n", escape::field(problem))).collect();
@@ -79,17 +83,21 @@ async fn newest(repository: &Repository) -> Result<String, Failure> {
 }
 
 async fn check(
-    source: (&Repository, &Stored),
-    (manifest, part): (&Manifest, &Part),
+    repository: &Repository,
+    stored: &Stored,
+    manifest: &Manifest,
+    part: &Part,
     [downloads, links]: &[ScratchDir; 2],
     meter: &Meter,
 ) -> Result<Vec<BackupError>, BackupError> {
-    let (to, links) = (downloads.path().join("part"), links.path().to_owned());
-    let problems = download(source, (manifest, part), &to, meter).await?;
+    let to = downloads.path().join("part");
+    let links = links.path().to_owned();
+    let problems = download(repository, stored, manifest, part, &to, meter).await?;
     if !problems.is_empty() {
         return Ok(problems);
     }
-    let (manifest, member) = (manifest.clone(), part.member.clone());
+    let manifest = manifest.clone();
+    let member = part.member.clone();
     let read = tokio::task::spawn_blocking(move || verify_part(&manifest, &member, &to, &links)).await;
     Ok(read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())).err().into_iter().collect())
 }

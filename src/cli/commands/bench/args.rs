@@ -68,5 +68,5 @@ pub(in crate::cli) struct BenchArgs {
     #[command(flatten)]
     pub(super) routing: RoutingArgs,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }

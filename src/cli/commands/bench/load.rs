@@ -131,7 +131,8 @@ pub(super) fn start(
     let mut running = Vec::new();
     for thread in 0..threads {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (plan, run) = (Arc::clone(plan), Arc::clone(run));
+        let plan = Arc::clone(plan);
+        let run = Arc::clone(run);
         running.push(std::thread::Builder::new().name(format!("load-{thread}")).spawn(move || {
             let clients = (thread..plan.clients).step_by(threads);
             let pool = Pool::new(&run.env);

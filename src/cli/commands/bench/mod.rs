@@ -46,13 +46,15 @@ const MAX_THREADS: usize = 8;
 pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
     // Each client may have a connection to each node.
     open_files::raise();
-    let (env, client) = (Env::real(), routed_client(&args.reach, args.routing, |config| config.idempotent = false)?);
+    let env = Env::real();
+    let client = routed_client(&args.connection, args.routing, |config| config.idempotent = false)?;
     let mut signals = Signals::for_terminal()?;
     let bucket = BenchBucket::open(&client, &args, &env).await?;
     let settings = &bucket.settings;
     let level = |flag: Option<Level>, default: &str| flag.or_else(|| default.parse().ok()).unwrap_or(Level::Quorum);
-    let (r, w) = (level(args.r, &settings.r), level(args.w, &settings.w));
-    let measured = match try_requests(&client, &bucket, &args, (r, w)).await {
+    let r = level(args.r, &settings.r);
+    let w = level(args.w, &settings.w);
+    let measured = match try_requests(&client, &bucket, &args, r, w).await {
         Ok(()) => {
             client.discover().await;
             tokio::select! {
@@ -65,9 +67,10 @@ pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
     };
     bucket.close(&client, &args).await;
     let (tally, time) = measured?;
-    let (rows, done) = (tally.report(time), tally.count(|end| end == BenchOutcome::Ok));
+    let rows = tally.report(time);
+    let done = tally.count(|end| end == BenchOutcome::Ok);
     let per_second = done as f64 / time.as_secs_f64().max(f64::EPSILON);
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&json!({
             "n": settings.n, "r": r, "w": w, "distribution": args.distribution,
             "clients": args.clients, "rate": args.rate, "reads": args.reads, "keys": args.keys,
@@ -111,7 +114,8 @@ async fn try_requests(
     client: &Client,
     bucket: &BenchBucket,
     args: &BenchArgs,
-    (r, w): (Level, Level),
+    r: Level,
+    w: Level,
 ) -> Result<(), Failure> {
     let failed = |action: String, error| {
         let failure = Failure::from_read_error(&error);
@@ -149,7 +153,7 @@ async fn run_benchmark(
     let value: Vec<u8> =
         (0..args.value_size).map(|_| b' ' + 1 + u8::try_from(env.entropy.below(94)).unwrap_or(0)).collect();
     let plan = Arc::new(BenchWorkload {
-        nodes: Nodes::new(&args.reach, client.clone(), bucket.name.clone())?,
+        nodes: Nodes::new(&args.connection, client.clone(), bucket.name.clone())?,
         path: format!("/v1/kv/{}/bench/", bucket.name),
         queries: [query([args.r.map(|r| format!("r={r}"))]), query([args.w.map(|w| format!("w={w}")), ttl])],
         contexts: bucket.ttl.map(|_| Arc::default()),
@@ -184,7 +188,8 @@ async fn run_benchmark(
         () = env.clock.sleep(args.warmup) => false,
     };
     drop(run.take());
-    let (began, mut all) = (env.clock.now(), BenchResults::default());
+    let began = env.clock.now();
+    let mut all = BenchResults::default();
     while !stopped {
         let left = args.duration.saturating_sub(env.clock.now().since(began));
         if left.is_zero() {
@@ -198,7 +203,8 @@ async fn run_benchmark(
         };
         let part = run.take();
         let rate = part.count(|end| end == BenchOutcome::Ok) as f64 / env.clock.now().since(from).as_secs_f64();
-        let (p50, p99) = (micros(Some(part.quantile(0.5))), micros(Some(part.quantile(0.99))));
+        let p50 = micros(Some(part.quantile(0.5)));
+        let p99 = micros(Some(part.quantile(0.99)));
         let others = part.count(|end| end != BenchOutcome::Ok);
         progress.set_message(format!("{rate:.0} req/s  p50 {p50}  p99 {p99}  failed {others}"));
         all.merge(&part);

@@ -121,7 +121,7 @@ pub(super) enum BucketCommand {
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -129,7 +129,7 @@ pub(super) struct ShowArgs {
     /// The bucket.
     pub(super) bucket: String,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -143,7 +143,7 @@ pub(super) struct SetArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
     pub(super) wait: Duration,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -160,7 +160,7 @@ pub(super) struct PurgeOrDeleteArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
     pub(super) wait: Duration,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -174,5 +174,5 @@ pub(super) struct StrandedArgs {
     #[arg(long, requires = "discard")]
     pub(super) yes: bool,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }

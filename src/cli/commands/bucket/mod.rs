@@ -107,8 +107,8 @@ fn change_failure(error: &Error) -> Failure {
 }
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
-    let client = client(&args.reach, |_| {})?;
-    let timeout = args.reach.timeout.max(MIN_LIST_TIMEOUT);
+    let client = client(&args.connection, |_| {})?;
+    let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
     let listed = match client.bucket_statistics(timeout).await {
         // The node runs an older release.
         Err(error) if error.code == ErrorCode::BadParameter => client.all_buckets(timeout).await,
@@ -117,7 +117,7 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
     let listed = match listed {
         Err(error) if error.code == ErrorCode::BadParameter => {
             note("note: this node runs an older release, which lists only configured buckets");
-            client.buckets(args.reach.timeout).await.map(Into::into)
+            client.buckets(args.connection.timeout).await.map(Into::into)
         }
         listed => listed,
     };
@@ -131,28 +131,34 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
             listed.uncounted.join(", ")
         ));
     }
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&listed)?),
         other => print(render_bucket_table(&listed, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }
 }
 
 async fn show(args: ShowArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
-    let details =
-        client.bucket_details(&bucket, args.reach.timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = client(&args.connection, |_| {})?;
+    let details = client
+        .bucket_details(&bucket, args.connection.timeout)
+        .await
+        .map_err(|error| Failure::from_read_error(&error))?;
     if !details.view.configured {
         note(&format!("{bucket} is not configured: it has the cluster's defaults"));
     }
     // The settings are worth showing even if this second request fails.
-    let indexes = BucketIndexes::new(&client, &bucket, args.reach.timeout).definitions().await.unwrap_or_default();
-    print_bucket(&details, &indexes.into_keys().collect::<Vec<_>>(), args.reach.output)
+    let indexes = BucketIndexes::new(&client, &bucket, args.connection.timeout).definitions().await.unwrap_or_default();
+    print_bucket(&details, &indexes.into_keys().collect::<Vec<_>>(), args.connection.output)
 }
 
 async fn set(args: SetArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
-    let before =
-        client.bucket_details(&bucket, args.reach.timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = client(&args.connection, |_| {})?;
+    let before = client
+        .bucket_details(&bucket, args.connection.timeout)
+        .await
+        .map_err(|error| Failure::from_read_error(&error))?;
     let done = if before.view.configured { "changed" } else { "created" };
     let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
@@ -164,7 +170,7 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
              `quorate layout skip`, or set the previous replica counts again",
         );
     }
-    print_bucket(&after, &[], args.reach.output)
+    print_bucket(&after, &[], args.connection.output)
 }
 
 /// Applies the settings, retrying until `--wait` expires. `seen` is the bucket configuration last read.
@@ -187,7 +193,7 @@ async fn set_until_done(
         };
         // Another client may have made the same change.
         if error.code == ErrorCode::PreconditionFailed
-            && let Ok(current) = client.bucket_details(bucket, args.reach.timeout).await
+            && let Ok(current) = client.bucket_details(bucket, args.connection.timeout).await
             && let Value::Object(wanted) = apply_settings(&current, &args.settings)?
             && current.view.configured
             && holds(&current.own_settings(), &wanted)
@@ -201,7 +207,7 @@ async fn set_until_done(
         weakest = Outcome::Unknown;
         clock.sleep(RETRY_INTERVAL).await;
         // Re-read the bucket, because the failed attempt may have been applied.
-        seen = client.bucket_details(bucket, args.reach.timeout).await.map_err(|_| change_failure(&error))?;
+        seen = client.bucket_details(bucket, args.connection.timeout).await.map_err(|_| change_failure(&error))?;
     }
 }
 
@@ -234,7 +240,8 @@ async fn with_progress<T>(client: &Client, bucket: &Bucket, change: impl Future<
 }
 
 async fn report_progress(client: &Client, bucket: &Bucket) -> Infallible {
-    let (clock, mut reported) = (Env::real().clock, Vec::new());
+    let clock = Env::real().clock;
+    let mut reported = Vec::new();
     loop {
         clock.sleep(RETRY_INTERVAL).await;
         if let Ok(BucketView { layout, waits_for, .. }) = client.bucket(bucket, RETRY_INTERVAL).await
@@ -248,7 +255,8 @@ async fn report_progress(client: &Client, bucket: &Bucket) -> Infallible {
 }
 
 async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = client(&args.connection, |_| {})?;
     let what = if purge { "all data in" } else { "the settings and all data of" };
     confirm(&format!("{what} bucket {bucket} will be permanently deleted on every node. Continue?"), args.yes)?;
     let options = PurgeOptions::default().delete_settings(!purge).ignore_unreachable(args.ignore_unreachable);
@@ -268,7 +276,7 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
     if !after.waits_for.is_empty() {
         warn("warning:", "writes through a member that has missed this will become stranded keys");
     }
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&after)?),
         _ => Ok(()),
     }

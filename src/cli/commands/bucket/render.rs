@@ -124,7 +124,8 @@ fn placement_lines(view: &BucketView, placement: &Placement) -> Vec<(&'static st
 }
 
 fn leaving(view: &BucketView, placement: &Placement) -> Option<String> {
-    let (regions, layout) = (escape::field(&placement.leaving.join(", ")).to_string(), view.layout);
+    let regions = escape::field(&placement.leaving.join(", ")).to_string();
+    let layout = view.layout;
     (!regions.is_empty()).then(|| {
         format!(
             "the nodes of {regions} keep their copies and receive writes until `quorate layout show` reports layout \
@@ -135,7 +136,8 @@ fn leaving(view: &BucketView, placement: &Placement) -> Option<String> {
 
 /// Says what a change has done to the regions that it excludes.
 pub(super) fn exclusion_note(before: &BucketDetails, after: &BucketDetails) -> Option<String> {
-    let (old, new) = (before.placement.as_ref()?, after.placement.as_ref()?);
+    let old = before.placement.as_ref()?;
+    let new = after.placement.as_ref()?;
     let excluded = new.replicas.iter().filter(|(region, count)| **count == 0 && old.replicas.get(*region) > Some(&0));
     let excluded: Vec<_> = excluded.map(|(region, _)| escape::field(region).to_string()).collect();
     leaving(&after.view, new).or_else(|| {

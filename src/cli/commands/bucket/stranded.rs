@@ -15,8 +15,8 @@ use crate::protocol::types::Bucket;
 
 pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.reach, |_| {})?;
-    let timeout = args.reach.timeout.max(MIN_LIST_TIMEOUT);
+    let client = client(&args.connection, |_| {})?;
+    let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
     if args.discard {
         // A node knows that it has sent the keys, but not that the export has reached a file.
         let question = format!("the stranded keys of {bucket} will remain only in your export. Is that complete?");

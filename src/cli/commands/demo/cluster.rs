@@ -34,7 +34,8 @@ impl DemoCluster {
     pub(super) fn plan(env: Env) -> Result<Self, Failure> {
         let failure = |error: std::io::Error| Failure::new(Exit::Failed, format!("no free ports: {error}"), "");
         // Keep all ports bound until every node has its own, so that none is allocated twice.
-        let (mut members, mut held) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut held = Vec::new();
         for name in NAMES {
             let (ports, listeners) = bind_consecutive_ports().map_err(failure)?;
             members.push(Member { name, ports, process: None });

@@ -166,7 +166,8 @@ impl<'a> Walkthrough<'a> {
         self.print_heading("A town, read at R = 1, 2 and 3, from any node")?;
         for r in 1..=3_usize {
             let answer = self.send(DemoRequest::get(r - 1, format!("{TOWN}?r={r}"))).await?;
-            let (name, replicas) = (self.cluster.name(r - 1), answer.header("quorate-replicas"));
+            let name = self.cluster.name(r - 1);
+            let replicas = answer.header("quorate-replicas");
             let needed = format!("/{r}/3");
             let passed = answer.status == 200 && answer.body.starts_with("Tokyo\t") && replicas.contains(&needed);
             let town = answer.body.replace('\t', " ");
@@ -287,7 +288,8 @@ impl<'a> Walkthrough<'a> {
 
     async fn restart_node(&mut self) -> Result<(), Failure> {
         self.print_heading("The node restarts with its old data, and hinted handoff delivers the writes it missed")?;
-        let (alpha, beta) = (self.status(0).await?, self.status(1).await?);
+        let alpha = self.status(0).await?;
+        let beta = self.status(1).await?;
         self.print_command(&format!("quorate hints --endpoint {}", self.cluster.client_url(0)))?;
         let waiting: u64 = alpha.hints.iter().chain(&beta.hints).map(|hints| hints.keys).sum();
         self.check(waiting > 0, &format!("alpha and beta stored hints for gamma: {waiting} keys"))?;
@@ -336,7 +338,8 @@ impl<'a> Walkthrough<'a> {
             self.env.clock.sleep(POLL_INTERVAL).await;
         };
         let count = |name: &str| ended["repair"][name].as_u64().unwrap_or_default();
-        let (compared, differed) = (count("compared"), count("differed"));
+        let compared = count("compared");
+        let differed = count("differed");
         let passed = ended["state"] == "done" && compared > 0 && differed == 0 && count("unfinished") == 0;
         let reason = ended["error"].as_str().map(|reason| format!(" ({reason})")).unwrap_or_default();
         self.check(passed, &format!("{} pairs of roots are equal, {differed} differ{reason}", compared - differed))?;
@@ -415,7 +418,8 @@ impl<'a> Walkthrough<'a> {
         self.print_command(&format!("{curl} '{url}'"))?;
         let failed = |error: reqwest::Error| Failure::new(Exit::Failed, format!("{url}: {error}"), "");
         let response = request.send().await.map_err(failed)?;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let body = response.text().await.map_err(failed)?;
         Ok(DemoResponse { status, headers, body })
     }
@@ -468,7 +472,8 @@ impl<'a> Walkthrough<'a> {
     async fn wait_for_status(&self, what: &str, condition: impl Fn(&Status) -> bool) -> Result<Status, Failure> {
         let began = self.env.clock.now();
         loop {
-            let (alpha, beta) = (self.status(0).await?, self.status(1).await?);
+            let alpha = self.status(0).await?;
+            let beta = self.status(1).await?;
             if condition(&alpha) && condition(&beta) {
                 return Ok(alpha);
             }

@@ -75,8 +75,8 @@ async fn probe_endpoints(args: &AdminArgs) -> Vec<Endpoint> {
     let (Ok(bucket), Ok(key)) = (Bucket::new("doctor"), Key::new("doctor")) else { return Vec::new() };
     let id = &ObjectId::new(bucket, key);
     let query = async |url: &String| {
-        let reach = ConnectionArgs { endpoints: vec![url.clone()], ..args.reach.clone() };
-        let answers = match client(&reach, |_| {}) {
+        let connection = ConnectionArgs { endpoints: vec![url.clone()], ..args.connection.clone() };
+        let answers = match client(&connection, |_| {}) {
             Err(failure) => Err(Finding::failed("endpoints", failure.text, failure.next)),
             Ok(client) => match client.owners(id).await {
                 // A denial also proves that the node responds.
@@ -87,13 +87,13 @@ async fn probe_endpoints(args: &AdminArgs) -> Vec<Endpoint> {
                 _ => Ok(()),
             },
         };
-        let status = match admin_client(&AdminArgs { admin: Vec::new(), reach, ..args.clone() }) {
+        let status = match admin_client(&AdminArgs { admin: Vec::new(), connection, ..args.clone() }) {
             Ok(client) if answers.is_ok() => client.status().await.ok(),
             _ => None,
         };
         Endpoint { url: url.clone(), answers, status }
     };
-    join_all(args.reach.endpoints.iter().map(query)).await
+    join_all(args.connection.endpoints.iter().map(query)).await
 }
 
 /// Checks that an endpoint belongs to this cluster and serves clients. The test request alone is not enough, because a

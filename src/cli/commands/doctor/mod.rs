@@ -48,7 +48,7 @@ impl DoctorArgs {
 pub(super) async fn doctor(args: DoctorArgs) -> Result<(), Failure> {
     let mut findings = machine::run_checks(&args.server());
     findings.extend(cluster::run_checks(&args.admin).await);
-    match args.admin.reach.output {
+    match args.admin.connection.output {
         Some(Format::Json) => print(&json(&findings)?)?,
         _ => print(render(&findings, OutputStyle::stdout()).as_bytes())?,
     }

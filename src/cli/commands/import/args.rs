@@ -56,7 +56,7 @@ pub(in crate::cli) struct ImportArgs {
     #[command(flatten)]
     pub(super) routing: RoutingArgs,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 /// The file and how to read it.

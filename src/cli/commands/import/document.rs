@@ -144,9 +144,12 @@ impl Walker {
     fn parse<T: DeserializeOwned>(&mut self) -> Result<T, FileError> {
         let line = self.input.line();
         let parsed = T::deserialize(&mut serde_json::Deserializer::from_reader(&mut self.input));
-        parsed.map_err(|error| match error.is_io() {
-            true => self.input.error(error),
-            false => FileError::Syntax { line: line + error.line().saturating_sub(1) as u64, source: error.into() },
+        parsed.map_err(|error| {
+            if error.is_io() {
+                self.input.error(error)
+            } else {
+                FileError::Syntax { line: line + error.line().saturating_sub(1) as u64, source: error.into() }
+            }
         })
     }
 }

@@ -26,7 +26,8 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
         input.skip_any(b"\r\n")?;
     }
     let sample = input.sample(SAMPLE_LINES)?;
-    let (start, key) = (sample.trim_start(), KeySpec::of(args));
+    let start = sample.trim_start();
+    let key = KeySpec::of(args);
     let first_line = start.lines().next().unwrap_or_default();
     // The export of an empty bucket is empty.
     let may_be_export = start.is_empty() || start.contains("\"siblings\"") || first_line == INCOMPLETE_MARKER;
@@ -67,7 +68,8 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
 fn detect_format(start: &str) -> FileFormat {
     let is_object = |line: &str| line.starts_with('{') && serde_json::from_str::<IgnoredAny>(line).is_ok();
     let mut lines = start.lines().map(str::trim).filter(|line| !line.is_empty());
-    let (first, second) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let first = lines.next().unwrap_or_default();
+    let second = lines.next().unwrap_or_default();
     let mut tokens = start.bytes().filter(|byte| !byte.is_ascii_whitespace());
     match (tokens.next(), tokens.next()) {
         (Some(b'['), None | Some(b'{' | b'[' | b']' | b'"')) => FileFormat::Json,
@@ -113,10 +115,13 @@ fn find_nested_rows(input: &mut Input, start: &str, key: &KeySpec) -> Result<Opt
         return Ok(None);
     }
     let mut walker = Walker::new(Input::new(Box::new(Cursor::new(document)), u64::MAX), true);
-    let (mut with_key, mut with_objects, mut is_row) = (Vec::new(), Vec::new(), false);
+    let mut with_key = Vec::new();
+    let mut with_objects = Vec::new();
+    let mut is_row = false;
     // The sample may end anywhere. The reader reports real syntax errors, with their lines.
     while let Ok(Some(event)) = walker.next() {
-        let (path, row) = (walker.path(), walker.input.row().unwrap_or_default());
+        let path = walker.path();
+        let row = walker.input.row().unwrap_or_default();
         is_row |= matches!(event, Event::Scalar) && key.uses(&path);
         if matches!(event, Event::Value(_)) && row.starts_with('{') && !with_key.contains(&path) {
             let found = if key.of_object(row).is_ok() { &mut with_key } else { &mut with_objects };

@@ -86,7 +86,9 @@ impl Input {
     /// without a line break, or twice that in all, so a first and second line of any valid length are complete.
     pub(super) fn sample(&mut self, lines: usize) -> Result<String, FileError> {
         self.finish_crlf()?;
-        let (mut bytes, mut line_feeds, mut returns) = (Vec::new(), 0, 0);
+        let mut bytes = Vec::new();
+        let mut line_feeds = 0;
+        let mut returns = 0;
         let max_row = self.max_row;
         let is_short =
             |seen: usize, length: usize| seen < lines && length as u64 <= max_row * if seen == 0 { 1 } else { 2 };

@@ -73,7 +73,8 @@ impl NestedReader {
 impl RowReader for NestedReader {
     fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError> {
         while let Some(event) = self.walker.next()? {
-            let (path, input) = (self.walker.path(), &self.walker.input);
+            let path = self.walker.path();
+            let input = &self.walker.input;
             let no_rows = || FileError::NoRows { line: input.line(), path: excerpt(&self.path) };
             let ambiguous = |other| FileError::AmbiguousRows(vec![excerpt(&self.path), excerpt(other)]);
             let is_key = || self.key.as_ref().is_some_and(|key| key.uses(&path));
@@ -90,7 +91,8 @@ impl RowReader for NestedReader {
                 Event::Scalar if self.is_detected && is_key() => return Err(ambiguous(TOP_LEVEL)),
                 Event::Value(_) | Event::Scalar => {}
                 Event::DocumentEnd if self.document_has_rows => {
-                    (self.document_has_rows, self.is_first_document) = (false, false);
+                    self.document_has_rows = false;
+                    self.is_first_document = false;
                 }
                 Event::DocumentEnd => return Err(no_rows()),
             }
@@ -111,7 +113,8 @@ fn parse_row(input: &Input, key: Option<&KeySpec>) -> Result<Row, RowError> {
 
 /// Removes the whitespace between the tokens of valid JSON. Parsing and printing it would round long numbers.
 fn compact(json: &str) -> Vec<u8> {
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     let is_significant = |byte: &u8| {
         in_string ^= *byte == b'"' && !escaped;
         escaped = *byte == b'\\' && !escaped;

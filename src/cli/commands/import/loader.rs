@@ -76,7 +76,8 @@ impl Loader<'_> {
                 first_attempt: None,
             })
             .collect();
-        let (mut last_progress, mut failures) = (clock.now(), 0);
+        let mut last_progress = clock.now();
+        let mut failures = 0;
         let mut window = rows.len();
         while !rows.is_empty() {
             let before = updates_left(&rows);
@@ -85,7 +86,8 @@ impl Loader<'_> {
             let result = self.advance(&mut rows).await;
             rows.extend(deferred);
             if updates_left(&rows) < before {
-                (last_progress, failures) = (clock.now(), 0);
+                last_progress = clock.now();
+                failures = 0;
             }
             if let Err(error) = result {
                 if is_rate_limited(&error) {
@@ -132,7 +134,8 @@ impl Loader<'_> {
     /// Adds the batch's only row to the collection that the rows before it have built.
     pub(super) async fn append(&self, mut batch: Batch, offset: u64) -> Result<(), Error> {
         let Some((line, row)) = batch.pop() else { return Ok(()) };
-        let (id, clock) = (ObjectId::new(self.bucket.clone(), row.key.clone()), &self.env.clock);
+        let id = ObjectId::new(self.bucket.clone(), row.key.clone());
+        let clock = &self.env.clock;
         let value = row.values().next().cloned().unwrap_or_default();
         let has_expired =
             || row.versions.iter().any(|version| matches!(version.expiry, Expiry::At(at) if at <= clock.wall()));
@@ -145,7 +148,8 @@ impl Loader<'_> {
 
     /// Repeats a request for up to `retry_for` while it fails for a reason that may pass.
     pub(crate) async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-        let (clock, mut failures) = (&self.env.clock, 0);
+        let clock = &self.env.clock;
+        let mut failures = 0;
         let began = clock.now();
         loop {
             let error = match request().await {
@@ -301,11 +305,13 @@ impl PendingRow {
             && (matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused)
                 || error.reason() == Some(ErrorReason::RetryTooOld))
         {
-            (self.replays, self.step) = (MAX_REPLAYS, Step::Read);
+            self.replays = MAX_REPLAYS;
+            self.step = Step::Read;
             let detail = "the key keeps changing; stop other writers";
             return Err(Error::new(ErrorCode::IdempotencyInFlight, error.outcome, detail));
         }
-        let (stored, expected) = (written?.sibling_count as usize, self.row.versions.len());
+        let stored = written?.sibling_count as usize;
+        let expected = self.row.versions.len();
         match &self.step {
             Step::Write { context, version, has_value } if version + 1 < self.row.writes() => {
                 Ok(Some(Step::Write { context: context.clone(), version: version + 1, has_value: *has_value }))

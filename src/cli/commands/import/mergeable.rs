@@ -35,7 +35,7 @@ impl MergeableBucket {
     pub(super) fn convert(self, mut row: Row) -> Result<Row, RowError> {
         for version in &mut row.versions {
             // Without a TTL, an update would keep the expiry of the value that it replaces.
-            if matches!(version.expiry, Expiry::After(Lifetime::Unsaid)) {
+            if matches!(version.expiry, Expiry::After(Lifetime::UNSPECIFIED)) {
                 version.expiry = Expiry::After(self.default_ttl);
             }
         }
@@ -106,11 +106,13 @@ fn in_parts<T>(
     row.exceeds_limits |= row.was_stored && entries.len() > MAX_ENTRIES;
     let mut updates = Vec::new();
     let mut last = Update::new();
-    let (mut bytes, mut count) = (0, 0);
+    let mut bytes = 0;
+    let mut count = 0;
     for entry in entries {
         if row.exceeds_limits && count > 0 && (bytes + size(&entry) > PART_BYTES || count == PART_ENTRIES) {
             updates.push(std::mem::take(&mut last));
-            (bytes, count) = (0, 0);
+            bytes = 0;
+            count = 0;
         }
         bytes += size(&entry);
         count += 1;
@@ -126,7 +128,8 @@ mod tests {
 
     #[test]
     fn value_that_a_client_has_changed_is_no_part_of_a_row() {
-        let (amount, sum) = (i64::MAX.to_string(), (2 * i128::from(i64::MAX) + 1).to_string());
+        let amount = i64::MAX.to_string();
+        let sum = (2 * i128::from(i64::MAX) + 1).to_string();
         let cases = [
             (r#"["a"]"#, r#"["a","c"]"#, r#"["a","b"]"#),
             (r#"{"a":1}"#, r#"{"a":2}"#, r#"{"a":1,"b":2}"#),

@@ -57,10 +57,12 @@ const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip da
     end; import an intact copy from a file, and delete the keys that it does not have";
 
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, routed_client(&args.reach, args.routing, |_| {})?);
-    let timeout = args.reach.timeout.max(MIN_TIMEOUT);
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = routed_client(&args.connection, args.routing, |_| {})?;
+    let timeout = args.connection.timeout.max(MIN_TIMEOUT);
     let target = Target::fetch(&client, &bucket, &args, timeout).await?;
-    let (env, progress) = (Env::real(), Arc::new(Progress::new(args.dry_run)));
+    let env = Env::real();
+    let progress = Arc::new(Progress::new(args.dry_run));
     if !args.dry_run {
         let _continues_in_background = env.timeout(DISCOVERY_WAIT, client.discover()).await;
     }
@@ -68,8 +70,9 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
         // In a linearizable bucket, a weaker read returns no context.
         let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
         let levels = Levels::for_write(r, args.w, args.consistency, false);
-        let (client, read, write) =
-            (levels.apply_to(&client), levels.read_options(timeout), levels.write_options(timeout));
+        let client = levels.apply_to(&client);
+        let read = levels.read_options(timeout);
+        let write = levels.write_options(timeout);
         Loader {
             client,
             bucket: bucket.clone(),
@@ -87,7 +90,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
         never = progress.show(&env) => match never {},
     };
     let totals = progress.finish();
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&output::json(&totals)?)?,
         _ => note(&format!("{}: {totals}", args.bucket)),
     }
@@ -117,8 +120,11 @@ async fn load_file<'a>(
     loader_for: impl FnOnce(Limits) -> Loader<'a>,
     progress: Arc<Progress>,
 ) -> Result<(), Failure> {
-    let ((sender, mut batches), file, max_object) = (mpsc::channel(1), args.file.clone(), target.limits().max_object);
-    let ((report_settings, settings), (report_limits, limits)) = (oneshot::channel(), oneshot::channel());
+    let (sender, mut batches) = mpsc::channel(1);
+    let file = args.file.clone();
+    let max_object = target.limits().max_object;
+    let (report_settings, settings) = oneshot::channel();
+    let (report_limits, limits) = oneshot::channel();
     let limits_for = move |settings| report_settings.send(settings).ok().and_then(|()| limits.blocking_recv().ok());
     let parser = tokio::task::spawn_blocking(move || source::read(&file, max_object, limits_for, &progress, &sender));
     let mut indexed = Ok(());

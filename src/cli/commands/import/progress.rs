@@ -159,7 +159,8 @@ impl Progress {
 
     /// Shows the totals periodically, until the future is dropped.
     pub(crate) async fn show(&self, env: &Env) -> Infallible {
-        let (start, is_log) = (env.clock.now(), self.spinner.is_hidden());
+        let start = env.clock.now();
+        let is_log = self.spinner.is_hidden();
         loop {
             env.clock.sleep(if is_log { LOG_INTERVAL } else { TERMINAL_INTERVAL }).await;
             let totals = *self.totals();

@@ -49,7 +49,7 @@ pub(super) trait RowReader {
 impl Row {
     pub(super) fn from_json(key: &str, object: Vec<u8>) -> Result<Self, RowError> {
         let value = Value { content_type: Some("application/json".to_owned()), ..Value::from(object) };
-        let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::Unsaid) };
+        let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::UNSPECIFIED) };
         Ok(Self {
             key: Key::new(key.to_owned())?,
             versions: vec![version],
@@ -135,7 +135,7 @@ impl Row {
             check_write(Some(value), &WriteOptions::default(), u64::MAX)?;
         }
         self.versions.iter().try_for_each(|version| match version.expiry {
-            Expiry::At(at) => check_expiry(at, Lifetime::Unsaid, now),
+            Expiry::At(at) => check_expiry(at, Lifetime::UNSPECIFIED, now),
             Expiry::After(_) => Ok(()),
         })
     }

@@ -149,7 +149,8 @@ pub(super) fn read(
     let Some(limits) = &limits_for(settings) else { return Ok(()) };
     let mut source =
         Source { first, reader, seen: SeenKeys::default(), continued: None, env: Env::real(), args, limits, progress };
-    let (mut batch, mut bytes) = (Batch::new(), 0);
+    let mut batch = Batch::new();
+    let mut bytes = 0;
     loop {
         let next = source.next_valid();
         match next {

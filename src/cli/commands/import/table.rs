@@ -93,7 +93,8 @@ impl TableReader {
     }
 
     fn parse(&self, line: u64) -> Result<Row, RowError> {
-        let (cells, expected) = (self.cells(line)?, self.columns.len());
+        let cells = self.cells(line)?;
+        let expected = self.columns.len();
         if cells.len() < expected || cells[expected..].iter().any(|extra| !extra.trim().is_empty()) {
             return Err(RowError::Width { expected, got: cells.len() });
         }

@@ -78,7 +78,7 @@ pub(super) struct TargetArgs {
     /// The bucket.
     pub(super) bucket: String,
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]

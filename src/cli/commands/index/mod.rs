@@ -29,9 +29,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn index(IndexArgs { command }: IndexArgs) -> Result<(), Failure> {
     let target = command.target();
-    let ConnectionArgs { timeout, output, .. } = target.reach;
+    let ConnectionArgs { timeout, output, .. } = target.connection;
     let bucket = parse_bucket(&target.bucket)?;
-    let client = client(&target.reach, |_| {})?.outwaiting_rate_limits();
+    let client = client(&target.connection, |_| {})?.outwaiting_rate_limits();
     let indexes = BucketIndexes::new(&client, &bucket, timeout);
     match command {
         IndexCommand::Create(args) => create(&indexes, args).await,
@@ -99,7 +99,7 @@ async fn create(indexes: &BucketIndexes<'_>, args: CreateArgs) -> Result<(), Fai
     loop {
         let status = indexes.status(name).await?;
         if status.ready || !args.wait {
-            return print_status(&status, args.index.target.reach.output);
+            return print_status(&status, args.index.target.connection.output);
         }
         let progress = status.members.iter().map(progress_label).collect::<Vec<_>>().join(", ");
         if progress != reported {

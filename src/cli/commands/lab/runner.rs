@@ -37,7 +37,9 @@ pub(super) async fn measure_all(
     connection: &ConnectionArgs,
     endpoints: &[Endpoint],
 ) -> (Vec<Measurement>, Result<(), Failure>) {
-    let (env, stop, settings) = (Env::real(), CancellationToken::new(), spec.settings());
+    let env = Env::real();
+    let stop = CancellationToken::new();
+    let settings = spec.settings();
     let mut signals = match Signals::for_terminal() {
         Ok(signals) => signals,
         Err(failure) => return (Vec::new(), Err(failure)),
@@ -71,7 +73,8 @@ struct Runner<'a> {
 impl Runner<'_> {
     async fn simulated(&mut self) -> Result<(), Failure> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_SIMULATIONS);
-        let (spec, stop) = (self.spec, self.stop);
+        let spec = self.spec;
+        let stop = self.stop;
         let mut runs =
             stream::iter(self.settings).map(|setting| simulate(spec, *setting, stop)).buffer_unordered(threads);
         while let Some(measured) = runs.next().await {
@@ -154,7 +157,8 @@ impl Runner<'_> {
     }
 
     fn record(&mut self, measured: Result<Measurement, LabError>) -> Result<(), Failure> {
-        let (done, total) = (self.finished.len(), self.settings.len());
+        let done = self.finished.len();
+        let total = self.settings.len();
         let measurement = measured.map_err(|error| match error {
             LabError::Preload(cause) => Failure::from_read_error(&cause),
             _ => Failure::new(Exit::Failed, format!("stopped after {done} of {total} settings: {error}"), ""),

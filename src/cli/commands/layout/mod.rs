@@ -71,7 +71,7 @@ async fn plan(args: PlanArgs) -> Result<(), Failure> {
     let mut plan = client.plan_layout(&request).await.map_err(|error| layout_failure(&error))?;
     // Only the node that created the plan has it, so the commit command must contact the same node.
     plan.command += &args.admin.connection_flags();
-    match args.admin.reach.output {
+    match args.admin.connection.output {
         Some(Format::Json) => print(&json(&plan)?),
         other => print(screens::plan(&plan, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }
@@ -134,7 +134,7 @@ async fn accept_data_loss(args: AcceptArgs) -> Result<(), Failure> {
 
 async fn show(args: AdminArgs) -> Result<(), Failure> {
     let view = admin_client(&args)?.layout().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&view)?),
         _ => print(screens::show(&view, OutputStyle::stdout()).as_bytes()),
     }
@@ -142,7 +142,7 @@ async fn show(args: AdminArgs) -> Result<(), Failure> {
 
 async fn history(args: AdminArgs) -> Result<(), Failure> {
     let view = admin_client(&args)?.layout().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.reach.output {
+    match args.connection.output {
         Some(Format::Json) => print(&json(&view.history)?),
         other => print(screens::history(&view, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }
@@ -163,7 +163,7 @@ async fn report_commit(
         note(&format!("layout {} is committed; check progress with `quorate layout show`", started.version));
     }
     let ended = if wait { Some(watch(client, &started).await?) } else { None };
-    match (admin.reach.output, &ended) {
+    match (admin.connection.output, &ended) {
         (Some(Format::Json), Some(operation)) => print(&json(operation)?)?,
         (Some(Format::Json), None) => print(&json(&started)?)?,
         (_, None) => print(format!("{}\n", started.id).as_bytes())?,
@@ -193,7 +193,8 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
     }
     bar.set_prefix(started.version.to_string());
     let clock = Env::real().clock;
-    let (mut last_response_at, mut reported) = (clock.now(), String::new());
+    let mut last_response_at = clock.now();
+    let mut reported = String::new();
     loop {
         match client.operation(&started.id).await {
             Ok(operation) => {

@@ -19,7 +19,9 @@ pub(super) fn adopt_orphans() {
 
 /// Returns the descendants, parents first, without the `spared` ones and theirs.
 pub(super) fn list(spared: &[Pid]) -> Vec<Pid> {
-    let (mut others, mut found, mut next) = (processes_with_parents(), vec![getpid()], 0);
+    let mut others = processes_with_parents();
+    let mut found = vec![getpid()];
+    let mut next = 0;
     while let Some(&parent) = found.get(next) {
         let children = others.extract_if(.., |(_, own_parent)| *own_parent == parent).map(|(child, _)| child);
         found.extend(children.filter(|child| !spared.contains(child)));

@@ -28,7 +28,8 @@ pub(super) struct Job {
 impl Job {
     /// Starts the supervisor, which starts the command after the first [`Job::run_for`].
     pub(super) fn start(words: &[OsString], token: Version, grace: Duration, last_grace: Duration) -> io::Result<Self> {
-        let ((reader, orders), terminal) = (io::pipe()?, File::open("/dev/tty").ok());
+        let (reader, orders) = io::pipe()?;
+        let terminal = File::open("/dev/tty").ok();
         rustix::io::fcntl_setfd(&reader, rustix::io::FdFlags::empty())?;
         // Renewals must go on if the supervisor is suspended.
         rustix::io::ioctl_fionbio(&orders, true)?;

@@ -53,14 +53,15 @@ pub(super) struct LockArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
     grace: Duration,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     /// The command and its arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
 pub(super) async fn lock(args: LockArgs) -> Result<(), Failure> {
-    let (id, env) = (object_id(&args.object)?, Env::real());
+    let id = object_id(&args.object)?;
+    let env = Env::real();
     let guard = acquire(&id, &args, &env).await?;
     let ended = run(&args, &guard, &id, &env).await;
     let released = guard.release().await;
@@ -82,8 +83,9 @@ async fn acquire(id: &ObjectId, args: &LockArgs, env: &Env) -> Result<LockGuard,
         HandleError::Kv(error) => atomic_failure(id, &error),
         other => Failure::new(Exit::Failed, other.to_string(), ""),
     };
-    let bucket = BucketHandle::new(client(&args.reach, |_| {})?, id.bucket.as_str()).map_err(failure)?;
-    let (bucket, key) = (bucket.timeout(args.reach.timeout), String::from_utf8_lossy(id.key.as_bytes()));
+    let bucket = BucketHandle::new(client(&args.connection, |_| {})?, id.bucket.as_str()).map_err(failure)?;
+    let bucket = bucket.timeout(args.connection.timeout);
+    let key = String::from_utf8_lossy(id.key.as_bytes());
     if let Some(guard) = bucket.try_lock(&key, args.ttl).await.map_err(failure)? {
         return Ok(guard);
     }
@@ -108,13 +110,17 @@ struct Ended {
 
 /// Runs the command until it and its descendants have ended, or stops them when the lock is about to be lost.
 async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Result<Ended, Failure> {
-    let (mut signals, margin) = (Relay::listen()?, guard.remaining() / 4);
+    let mut signals = Relay::listen()?;
+    let margin = guard.remaining() / 4;
     // Half of the margin, so that the processes are gone before the lock expires.
     let mut job = Job::start(&args.command, guard.fencing_token(), args.grace, margin / 2)
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start {SUPERVISOR}: {error}"), ""))?;
-    let (mut expiring, mut run_until, mut was_interrupted) = (pin!(guard.expiring(margin)), None, false);
+    let mut expiring = pin!(guard.expiring(margin));
+    let mut run_until = None;
+    let mut was_interrupted = false;
     loop {
-        let (now, time) = (env.clock.now(), guard.remaining().saturating_sub(margin));
+        let now = env.clock.now();
+        let time = guard.remaining().saturating_sub(margin);
         // The supervisor may have stopped the command, even if a late renewal has succeeded since.
         if time.is_zero() || run_until.is_some_and(|until| until <= now) {
             break;

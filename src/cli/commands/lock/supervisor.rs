@@ -57,8 +57,10 @@ pub(in crate::cli) async fn supervise(args: Vec<OsString>) -> ExitCode {
 
 async fn run(plan: &Plan, command: &mut Command) -> Result<u8, Failure> {
     // A service manager signals every process, but only `quorate lock` decides what that means.
-    let (_discarded, mut child_ended) = (Relay::listen()?, listen_for(SignalKind::child())?);
-    let (env, mut orders) = (Env::real(), read_orders(plan.pipe)?);
+    let _discarded = Relay::listen()?;
+    let mut child_ended = listen_for(SignalKind::child())?;
+    let env = Env::real();
+    let mut orders = read_orders(plan.pipe)?;
     let Some(Order::RunFor(time)) = orders.recv().await else { return Ok(Exit::LockLost as u8) };
     descendants::adopt_orphans();
     let child = command.process_group(plan.group).spawn().map_err(|error| {

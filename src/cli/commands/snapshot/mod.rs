@@ -125,7 +125,7 @@ async fn list(admin: &AdminArgs) -> Result<(), Failure> {
 }
 
 fn print_snapshots(listing: &SnapshotsView, admin: &AdminArgs) -> Result<(), Failure> {
-    match admin.reach.output {
+    match admin.connection.output {
         Some(Format::Json) => print(&json(listing)?),
         other => {
             print(render(listing, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?;
@@ -153,11 +153,12 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         let next = "check `quorate status`, then retry; the partial snapshot was removed";
         return Err(Failure::new(Exit::Failed, format!("snapshot {} failed: {reason}", started.name), next));
     };
-    match args.admin.reach.output {
+    match args.admin.connection.output {
         Some(Format::Json) => print(&json(&made)?)?,
         _ => print(format!("{}\n", made.name).as_bytes())?,
     }
-    let (all, new) = (size(made.bytes), size(made.new_bytes));
+    let all = size(made.bytes);
+    let new = size(made.new_bytes);
     note(&format!("{} copies, {all} in total, {new} of it new", made.members.len()));
     match args.keep {
         Some(keep) => prune_snapshots(&client, keep as usize, Some(&made.name)).await,
@@ -198,7 +199,8 @@ pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Fa
         bar.set_style(style.progress_chars("=> "));
     }
     let clock = Env::real().clock;
-    let (mut last_response_at, mut reported) = (clock.now(), None);
+    let mut last_response_at = clock.now();
+    let mut reported = None;
     loop {
         match client.operation(id).await {
             Ok(operation) if operation.state != "running" => {
@@ -252,9 +254,10 @@ fn render(listing: &SnapshotsView, wide: bool, paint: OutputStyle) -> String {
             ]);
         }
     }
-    match rows.is_empty() {
-        true => "There are no snapshots: `quorate snapshot create` makes one.\n".to_owned(),
-        false => table(&["SNAPSHOT", "BEGAN", "STATE", "COPIES", "BYTES", "NEW"], rows, paint),
+    if rows.is_empty() {
+        "There are no snapshots: `quorate snapshot create` makes one.\n".to_owned()
+    } else {
+        table(&["SNAPSHOT", "BEGAN", "STATE", "COPIES", "BYTES", "NEW"], rows, paint)
     }
 }
 
@@ -265,7 +268,8 @@ mod tests {
 
     fn snapshot(name: &str, kept: [bool; 2]) -> SnapshotView {
         let member = |(name, kept): (&str, bool)| {
-            let (bytes, new_bytes) = (2048, 1024);
+            let bytes = 2048;
+            let new_bytes = 1024;
             SnapshotMember { name: name.into(), kept, bytes, new_bytes }
         };
         SnapshotView {

@@ -63,7 +63,8 @@ mod with_rocksdb {
 
     pub(in super::super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
         let parts = args.directories.iter().map(|directory| find_parts(directory)).collect::<Result<Vec<_>, _>>()?;
-        let (as_json, mut reports) = (args.output == Some(Format::Json), Vec::new());
+        let as_json = args.output == Some(Format::Json);
+        let mut reports = Vec::new();
         for part in parts.concat() {
             let report = Report::new(&part, verify_snapshot(&part, ScratchDir::new("quorate-verify")?.path()));
             if !as_json {
@@ -102,7 +103,8 @@ mod with_rocksdb {
                 continue;
             }
             // An unreadable part must fail the check instead of being skipped.
-            let (path, name) = (entry.path(), entry.file_name());
+            let path = entry.path();
+            let name = entry.file_name();
             if is_part(&path) || (name != "lost+found" && path.is_dir() && path.read_dir().is_err()) {
                 parts.push(path);
             }

@@ -67,7 +67,8 @@ pub(super) async fn top(args: TopArgs) -> Result<(), Failure> {
 async fn watch(args: &TopArgs, terminal: &mut ratatui::DefaultTerminal, mut view: View) -> Result<(), Failure> {
     let clock = Env::real().clock;
     let mut keys = spawn_input_reader();
-    let (mut before, mut at) = (Vec::new(), clock.now());
+    let mut before = Vec::new();
+    let mut at = clock.now();
     loop {
         let (status, now) = scrape(&args.admin).await;
         let apart = clock.now().since(at);

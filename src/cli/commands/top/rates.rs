@@ -159,7 +159,8 @@ mod tests {
     use super::*;
 
     fn sample(reads: u32, slow: u32) -> Sample {
-        let (fast, all) = (reads - slow, reads);
+        let fast = reads - slow;
+        let all = reads;
         let text = format!(
             "quorate_reads_total{{level=\"one\",outcome=\"ok\"}} {reads}\n\
              quorate_reads_total{{level=\"one\",outcome=\"unknown\"}} {slow}\n\

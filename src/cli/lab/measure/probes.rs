@@ -14,7 +14,8 @@ use crate::cli::lab::stats::from_ms;
 use crate::kv::{ReadOptions, RepairMode};
 
 pub(super) async fn run(driver: &Driver<'_, impl Target>) -> Vec<FreshnessPoint> {
-    let (plan, start) = (driver.plan, driver.now());
+    let plan = driver.plan;
+    let start = driver.now();
     if plan.probes == 0 {
         return Vec::new();
     }
@@ -35,7 +36,9 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>) -> Vec<FreshnessPoint>
 /// Returns whether each read was fresh. A failed request gives `None`.
 async fn probe(driver: &Driver<'_, impl Target>, index: usize) -> Option<Vec<Option<bool>>> {
     // Cycling through all pairs of writer and reader has less variance than choosing them at random.
-    let (key, writer, first_reader) = (driver.keys.len() + index, index, index / driver.plan.clients.count());
+    let key = driver.keys.len() + index;
+    let writer = index;
+    let first_reader = index / driver.plan.clients.count();
     driver.put(writer, key, &encode_value(0, 0), &driver.write_options()).await.ok()?;
     let acknowledged = driver.now();
     let options = ReadOptions { repair: Some(RepairMode::Off), hedge: false, ..driver.read_options() };

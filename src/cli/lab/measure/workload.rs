@@ -84,7 +84,9 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
 }
 
 fn schedule(spec: &Spec, clients: usize) -> impl Iterator<Item = Request> {
-    let (workload, mut rng, mut due) = (&spec.workload, StdRng::seed_from_u64(spec.seed), Duration::ZERO);
+    let workload = &spec.workload;
+    let mut rng = StdRng::seed_from_u64(spec.seed);
+    let mut due = Duration::ZERO;
     let mix = RequestMix::new(workload.reads.fraction(), workload.keys as u64, workload.distribution);
     std::iter::from_fn(move || {
         due += Duration::from_secs_f64(rng.sample::<f64, _>(Exp1) / f64::from(workload.rate));

@@ -62,7 +62,8 @@ pub(super) struct Point {
 
 impl Chart {
     pub(super) fn render(&self) -> Result<String, DrawError> {
-        let ((width, height), title) = (SIZE, format!("{} against {}", self.y_label, self.x_label));
+        let (width, height) = SIZE;
+        let title = format!("{} against {}", self.y_label, self.x_label);
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" role=\"img\" \
              aria-label=\"{title}\"><rect width=\"100%\" height=\"100%\" fill=\"white\"/>"
@@ -107,7 +108,8 @@ impl Chart {
             .filter_map(|(index, series)| Some((plot.backend_coord(&series.points.last()?.at).1, index)))
             .collect();
         rows.sort_unstable();
-        let (mut row, lowest) = (i32::MIN, plot.backend_coord(&(0.0, self.y_range.start)).1);
+        let mut row = i32::MIN;
+        let lowest = plot.backend_coord(&(0.0, self.y_range.start)).1;
         for (rank, (y, index)) in rows.iter().enumerate() {
             let space_below = (rows.len() - 1 - rank) as i32 * LINE_HEIGHT;
             row = (*y).max(row + LINE_HEIGHT).min(lowest - space_below);
@@ -116,7 +118,8 @@ impl Chart {
             }
         }
         let (x, y) = plot.backend_coord(&end);
-        let (across, down) = (SIZE.0 as i32 - self.right_margin() + LEADER_WIDTH - x, row - y);
+        let across = SIZE.0 as i32 - self.right_margin() + LEADER_WIDTH - x;
+        let down = row - y;
         let leader = PathElement::new([(0, 0), (across - 3, down)], colour.mix(0.4));
         let text = Text::new(text.to_owned(), (across, down - LINE_HEIGHT / 3), FONT.into_font().color(&colour));
         plot.draw_series([EmptyElement::at(end) + leader + text]).map(drop)
@@ -131,7 +134,8 @@ impl Chart {
         let mut svg = String::new();
         {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-            let (x, y) = (padded(0.0..self.x_max, 0.015), padded(self.y_range.clone(), 0.06));
+            let x = padded(0.0..self.x_max, 0.015);
+            let y = padded(self.y_range.clone(), 0.06);
             let mut builder = ChartBuilder::on(&area);
             builder
                 .margin(MARGIN)
@@ -203,8 +207,10 @@ struct Labels(Vec<(Range<i32>, Range<i32>)>);
 impl Labels {
     /// Draws text beside a point, moving it towards the middle of the chart until it overlaps no other label.
     fn draw(&mut self, plot: &mut Plot<'_, '_>, text: &str, at: (f64, f64), colour: RGBColor) -> Result<(), DrawError> {
-        let ((x, y), width) = (plot.backend_coord(&at), CHARACTER_WIDTH * text.chars().count() as i32);
-        let (left, mut top) = ((x + 6).min(SIZE.0 as i32 - width), y - 23);
+        let (x, y) = plot.backend_coord(&at);
+        let width = CHARACTER_WIDTH * text.chars().count() as i32;
+        let left = (x + 6).min(SIZE.0 as i32 - width);
+        let mut top = y - 23;
         let step = if y < SIZE.1 as i32 / 2 { LINE_HEIGHT } else { -LINE_HEIGHT };
         let overlap = |a: &Range<i32>, b: Range<i32>| a.start < b.end && b.start < a.end;
         while self

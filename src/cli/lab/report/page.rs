@@ -45,7 +45,9 @@ fn regions(results: &Results) -> String {
 
 fn choices(results: &Results) -> String {
     let choices = results.settings.iter().enumerate().map(|(index, measured)| {
-        let (colour, best, setting) = (colour(index), measured.best, measured.setting);
+        let colour = colour(index);
+        let best = measured.best;
+        let setting = measured.setting;
         format!(
             "<label style=\"accent-color: #{colour:06x}\">\
              <input type=\"checkbox\" value=\"{index}\" data-best=\"{best}\" checked>{setting}</label>\n"

@@ -19,7 +19,8 @@ pub(super) fn render(results: &Results) -> io::Result<Vec<u8>> {
 }
 
 fn row(results: &Results, measured: &Measurement) -> Row {
-    let (mut row, availability) = (Row::default(), &measured.availability);
+    let mut row = Row::default();
+    let availability = &measured.availability;
     row.value("n", measured.setting.n);
     row.value("r", measured.setting.r);
     row.value("w", measured.setting.w);

@@ -98,7 +98,9 @@ impl Spec {
 
     fn check_fault(&self, index: usize, fault: &Fault) -> Result<(), SpecError> {
         let key = |name: &str| format!("faults[{index}].{name}");
-        let (nodes, period, duration) = (self.node_count(), fault.period(), self.workload.duration);
+        let nodes = self.node_count();
+        let period = fault.period();
+        let duration = self.workload.duration;
         fault.name.as_ref().map_or(Ok(()), |name| check_name(&key("name"), name))?;
         self.check_targets(&key("nodes"), fault)?;
         ensure(!period.is_empty(), &key("for"), "must be longer than 0s")?;

@@ -32,12 +32,14 @@ impl Spec {
 /// Returns the line of a key, or of its table if the file omits the key.
 pub(crate) fn line_of(text: &str, key: &str) -> Option<usize> {
     let root = DeValue::Table(DeTable::parse(text).ok()?.into_inner());
-    let (mut value, mut line) = (&root, None);
+    let mut value = &root;
+    let mut line = None;
     for part in key.split(['.', '[', ']']).filter(|part| !part.is_empty()) {
         let Some(inner) = part.parse::<usize>().map_or_else(|_| value.get(part), |index| value.get(index)) else {
             break;
         };
-        (value, line) = (inner.get_ref(), Some(line_at(text, inner.span().start)));
+        value = inner.get_ref();
+        line = Some(line_at(text, inner.span().start));
     }
     line
 }

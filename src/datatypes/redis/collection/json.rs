@@ -75,9 +75,10 @@ impl Collection {
     pub(in crate::datatypes::redis) fn encode(&self) -> Bytes {
         // Borrowing the items saves counting references.
         let elements = self.elements();
-        match elements.is_paged() {
-            true => self.encode_items(elements.iter().collect::<Vec<_>>().iter()),
-            false => self.encode_items(elements.buffered()),
+        if elements.is_paged() {
+            self.encode_items(elements.iter().collect::<Vec<_>>().iter())
+        } else {
+            self.encode_items(elements.buffered())
         }
     }
 
@@ -87,9 +88,10 @@ impl Collection {
         let written = match self {
             Self::Hash(_) => {
                 let pairs = items.clone().map(|item| (Element(&item.key[..]), Element(&item.value[..])));
-                match items.map(|item| &item.key).all(|field| field.is_ascii() || std::str::from_utf8(field).is_ok()) {
-                    true => out.collect_map(pairs),
-                    false => out.collect_seq(pairs),
+                if items.map(|item| &item.key).all(|field| field.is_ascii() || std::str::from_utf8(field).is_ok()) {
+                    out.collect_map(pairs)
+                } else {
+                    out.collect_seq(pairs)
                 }
             }
             Self::List(_) => out.collect_seq(items.map(|item| Element(&item.value[..]))),

@@ -116,7 +116,8 @@ impl Opened {
             set_json(entry, self.collection.value_type(), json);
             return Ok(());
         }
-        let (root, before) = (self.closed(root.clone()), backlog_of(entry));
+        let root = self.closed(root.clone());
+        let before = backlog_of(entry);
         let limit = max_buffer(max_value);
         // No flush makes room for an oversized change or element, but a collection within `max_value` can be JSON.
         if root.buffered_bytes() > before + limit as usize || self.has_element_above(max_json) {
@@ -177,7 +178,8 @@ impl Opened {
     pub(in crate::datatypes::redis) fn to_json(&self, max_bytes: u64) -> Option<Bytes> {
         // JSON adds at least this to each element, but can be this much shorter than a stored score.
         let (added, saved) = if self.collection.value_type() == ValueType::SortedSet { (7, 8) } else { (3, 0) };
-        let (elements, len) = (self.collection.elements(), self.collection.len());
+        let elements = self.collection.elements();
+        let len = self.collection.len();
         let fits = |bytes: usize| bytes as u64 <= max_bytes;
         let may_fit = fits(len * added) && fits((elements.min_bytes(0..len) + len * added).saturating_sub(len * saved));
         may_fit.then(|| self.collection.encode()).filter(|json| fits(json.len()))
@@ -189,7 +191,8 @@ fn max_buffer(max_value: u64) -> u64 {
 }
 
 pub(in crate::datatypes::redis) fn set_json(entry: &mut Entry, value_type: ValueType, json: Bytes) {
-    (entry.value, entry.content_type) = (json, value_type.content_type().map(str::to_owned));
+    entry.value = json;
+    entry.content_type = value_type.content_type().map(str::to_owned);
     entry.meta.remove(ROOT_META);
 }
 
@@ -220,7 +223,8 @@ pub(crate) fn flush(entry: &Entry, pages: &Pages, new_tree: TreeId, flush: Flush
         Some(root) => opened.closed(root),
         None => opened.first_root(new_tree),
     };
-    let (pages, mut entry) = (root.flush(pages, flush), entry.clone());
+    let pages = root.flush(pages, flush);
+    let mut entry = entry.clone();
     opened.set_root(&mut entry, &root);
     Some(Flushed { entry, root, pages })
 }

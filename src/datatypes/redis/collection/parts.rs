@@ -27,7 +27,8 @@ pub(crate) struct Part {
 /// or no longer has the tree of the position. A collection without pages is one part.
 pub(crate) fn read(entry: &Entry, position: Option<&[u8]>, pages: &Pages, max_value: u64) -> Option<Part> {
     let collection = Opened::of(entry, pages)?.collection;
-    let (elements, tree) = (collection.stable_elements(), tree_of(entry).map(|tree| tree.0.to_be_bytes()));
+    let elements = collection.stable_elements();
+    let tree = tree_of(entry).map(|tree| tree.0.to_be_bytes());
     let position = match position {
         Some(position) => Some(position.strip_prefix(&tree?)?),
         None => None,
@@ -40,7 +41,8 @@ pub(crate) fn read(entry: &Entry, position: Option<&[u8]>, pages: &Pages, max_va
         }
         (Some(key), _) => elements.rank(key),
     };
-    let (budget, mut bytes) = (PART_BYTES.min(max_value / MAX_ESCAPING), 0);
+    let budget = PART_BYTES.min(max_value / MAX_ESCAPING);
+    let mut bytes = 0;
     let fits = |item: &Item| {
         let is_first = bytes == 0;
         bytes += item.size() as u64 + FRAMING_BYTES;

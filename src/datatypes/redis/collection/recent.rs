@@ -33,7 +33,8 @@ pub(super) fn keep(json: &[u8], collection: &Collection) {
     if json.len() < MIN_BYTES || weight(json, collection) > MAX_MEMORY_BYTES {
         return;
     }
-    let (mut recent, mut bytes) = (recent(), 0);
+    let mut recent = recent();
+    let mut bytes = 0;
     recent.push_front((Bytes::copy_from_slice(json), collection.clone()));
     let fits = |(json, collection): &&(Bytes, Collection)| {
         bytes += weight(json, collection);

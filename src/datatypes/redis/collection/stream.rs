@@ -171,7 +171,9 @@ impl Consumer {
 
 impl Pending {
     fn of(mut item: Item) -> (StreamId, Self) {
-        let (id, delivered_at, deliveries) = (StreamId::of(&item), get_u64(&mut item.value), get_u64(&mut item.value));
+        let id = StreamId::of(&item);
+        let delivered_at = get_u64(&mut item.value);
+        let deliveries = get_u64(&mut item.value);
         (id, Self { consumer: item.value, delivered_at, deliveries })
     }
 }
@@ -187,7 +189,8 @@ impl Record {
         let group = || split_group(&item.key).0;
         match item.key.first().copied() {
             Some(CONSUMER) => {
-                let (group, (name, consumer)) = (group(), Consumer::of(item));
+                let group = group();
+                let (name, consumer) = Consumer::of(item);
                 Self::Consumer(group, name, consumer)
             }
             Some(GROUP) => {
@@ -195,7 +198,8 @@ impl Record {
                 Self::Group(name, group)
             }
             Some(PENDING) => {
-                let (group, (id, pending)) = (group(), Pending::of(item));
+                let group = group();
+                let (id, pending) = Pending::of(item);
                 Self::Pending(group, id, pending)
             }
             Some(STATE) => Self::State(StreamState::of(item)),
@@ -308,7 +312,8 @@ impl Stream {
 
     /// Returns the positions of the keys from `first` to `last`.
     fn between(&self, first: &[u8], last: &[u8]) -> Range<usize> {
-        let (start, end) = (self.rank(first), self.search(last).map_or_else(|end| end, |last| last + 1));
+        let start = self.rank(first);
+        let end = self.search(last).map_or_else(|end| end, |last| last + 1);
         start..end.max(start)
     }
 
@@ -361,7 +366,8 @@ impl Stream {
 
     /// Removes up to `count` of the oldest entries, and returns their number.
     pub(in crate::datatypes::redis) fn trim(&mut self, count: usize) -> usize {
-        let (start, count) = (self.entries().start, count.min(self.entries().len()));
+        let start = self.entries().start;
+        let count = count.min(self.entries().len());
         self.items.remove(start..start + count);
         count
     }
@@ -438,8 +444,9 @@ impl Stream {
         &'a self,
         group: &'a [u8],
         name: &[u8],
-        (first, last): (StreamId, StreamId),
+        ids: (StreamId, StreamId),
     ) -> impl Iterator<Item = (usize, (StreamId, Pending))> + use<'a> {
+        let (first, last) = ids;
         let spans = self.consumer_with_spans(group, name).unwrap_or_default().1;
         spans.within(first.0, last.0).flat_map(move |(first, last)| {
             let positions = self.pending_positions(group, StreamId(first), StreamId(last));
@@ -514,8 +521,9 @@ impl Stream {
     pub(in crate::datatypes::redis) fn pending(
         &self,
         group: &[u8],
-        (first, last): (StreamId, StreamId),
+        ids: (StreamId, StreamId),
     ) -> impl ExactSizeIterator<Item = (StreamId, Pending)> + DoubleEndedIterator {
+        let (first, last) = ids;
         self.range(self.pending_positions(group, first, last)).map(Pending::of)
     }
 

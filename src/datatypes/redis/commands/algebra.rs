@@ -172,7 +172,8 @@ fn combine(
         // Redis adds in this order, which affects the rounding.
         inputs.sort_by_key(|input| input.len);
     }
-    let (mut result, limit) = (Scores::new(), slot.limit());
+    let mut result = Scores::new();
+    let limit = slot.limit();
     for (position, Input { key, len, weight }) in inputs.into_iter().enumerate() {
         let filters = position > 0 && operator != Operator::Union;
         slot.spend(STEPS_PER_MEMBER * if filters { result.len() } else { len })?;
@@ -259,7 +260,8 @@ fn combine_sorted(
     let Options { weights, aggregate, with_scores, limit } = Options::parse(options, count, operator, form)?;
     let inputs = keys.iter().zip(lens).zip(weights).map(|((key, len), weight)| Input { key, len, weight });
     let result = combine(slot, inputs.collect(), operator, aggregate)?;
-    let (count, set) = (limited_count(result.len(), limit), SortedSet::from_iter(result));
+    let count = limited_count(result.len(), limit);
+    let set = SortedSet::from_iter(result);
     match form {
         Form::List => Ok(members_reply(set.iter().map(SortedSet::pair), with_scores)),
         Form::Count => Ok(count),

@@ -70,7 +70,8 @@ pub(super) fn from_start(index: i64, len: usize) -> i64 {
 
 /// Converts inclusive indexes to the range that they select among `len` elements.
 pub(super) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
-    let (start, stop) = (from_start(start, len).max(0), from_start(stop, len).min(len as i64 - 1));
+    let start = from_start(start, len).max(0);
+    let stop = from_start(stop, len).min(len as i64 - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 

@@ -125,7 +125,8 @@ pub(super) fn bitpos(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn bitop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (destination, sources) = (&args[1], &args[2..]);
+    let destination = &args[1];
+    let sources = &args[2..];
     let (initial, combine): (u8, fn(u8, u8) -> u8) = match &*Keyword::of(&args[0]) {
         b"and" => (0xff, |result, byte| result & byte),
         b"or" => (0, |result, byte| result | byte),

@@ -18,7 +18,8 @@ pub(super) fn add_decimals(left: &[u8], right: &[u8]) -> Outcome<String> {
     let Some(scaled) = to_scaled(left).zip(to_scaled(right)).and_then(|(a, b)| a.checked_add(b)) else {
         return Ok(trim_fraction(&format!("{sum:.PLACES$}")).to_owned());
     };
-    let (magnitude, unit) = (scaled.unsigned_abs(), 10_u128.pow(PLACES as u32));
+    let magnitude = scaled.unsigned_abs();
+    let unit = 10_u128.pow(PLACES as u32);
     let text = format!("{}{}.{:0PLACES$}", if scaled < 0 { "-" } else { "" }, magnitude / unit, magnitude % unit);
     Ok(trim_fraction(&text).to_owned())
 }

@@ -55,7 +55,10 @@ pub(super) fn pexpireat(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 }
 
 fn set_expiry(slot: &mut Slot<'_>, args: &[Bytes], format: TimeFormat, command: &'static str) -> Outcome {
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    let mut nx = false;
+    let mut xx = false;
+    let mut gt = false;
+    let mut lt = false;
     for option in &args[1..] {
         match &*Keyword::of(option) {
             b"nx" => nx = true,

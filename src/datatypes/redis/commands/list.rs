@@ -50,7 +50,8 @@ fn pop(slot: &mut Slot<'_>, args: &[Bytes], end: End, command: &'static str) -> 
 
 /// Removes up to `count` elements at one end, and returns them outermost first.
 pub(super) fn take(slot: &mut Slot<'_>, end: End, count: usize) -> Outcome<Vec<Bytes>> {
-    let (limit, list) = (slot.limit(), slot.edit::<List>()?);
+    let limit = slot.limit();
+    let list = slot.edit::<List>()?;
     let range = end.range(count, list.len());
     let elements = limit.items(list, range.clone())?.map(|item| item.value);
     let elements = if end == End::First { elements.collect() } else { elements.rev().collect() };
@@ -87,13 +88,16 @@ fn position(list: &List, arg: &[u8]) -> Outcome<Option<usize>> {
 }
 
 pub(super) fn lrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (start, stop) = (integer(&args[0])?, integer(&args[1])?);
-    let (limit, list) = (slot.limit(), slot.read::<List>()?);
+    let start = integer(&args[0])?;
+    let stop = integer(&args[1])?;
+    let limit = slot.limit();
+    let list = slot.read::<List>()?;
     Ok(Reply::bulks(limit.items(list, index_range(start, stop, list.len()))?.map(|item| item.value)))
 }
 
 pub(super) fn ltrim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (start, stop) = (integer(&args[0])?, integer(&args[1])?);
+    let start = integer(&args[0])?;
+    let stop = integer(&args[1])?;
     let list = slot.edit::<List>()?;
     let kept = index_range(start, stop, list.len());
     list.remove(kept.end..list.len());
@@ -103,11 +107,13 @@ pub(super) fn ltrim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// Returns the first `count` positions of `wanted` among the `max_len` elements at one end.
-fn search(slot: &mut Slot<'_>, wanted: &Bytes, (end, max_len): (End, usize), count: usize) -> Outcome<Vec<usize>> {
-    let (mut steps, budget) = (0, slot.budget.steps());
+fn search(slot: &mut Slot<'_>, wanted: &Bytes, end: End, max_len: usize, count: usize) -> Outcome<Vec<usize>> {
+    let mut steps = 0;
+    let budget = slot.budget.steps();
     let list = slot.read::<List>()?;
     let range = end.range(max_len, list.len());
-    let (mut elements, mut found) = (range.clone().zip(list.range(range)), Vec::new());
+    let mut elements = range.clone().zip(list.range(range));
+    let mut found = Vec::new();
     while found.len() < count && steps as u64 <= budget {
         let Some((position, item)) = (if end == End::First { elements.next() } else { elements.next_back() }) else {
             break;
@@ -128,7 +134,7 @@ pub(super) fn linsert(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         b"after" => 1,
         _ => return Err(CommandError::Syntax),
     };
-    let pivot = search(slot, &args[1], (End::First, usize::MAX), 1)?.pop();
+    let pivot = search(slot, &args[1], End::First, usize::MAX, 1)?.pop();
     let list = slot.edit::<List>()?;
     let Some(pivot) = pivot else {
         return Ok(Reply::Integer(if list.is_empty() { 0 } else { -1 }));
@@ -140,7 +146,7 @@ pub(super) fn linsert(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 pub(super) fn lrem(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let count = integer(&args[0])?;
     let end = if count < 0 { End::Last } else { End::First };
-    let mut positions = search(slot, &args[1], (end, usize::MAX), or_unlimited(count.unsigned_abs() as usize))?;
+    let mut positions = search(slot, &args[1], end, usize::MAX, or_unlimited(count.unsigned_abs() as usize))?;
     positions.sort_unstable();
     let removed = positions.len();
     slot.edit::<List>()?.remove_each(positions);
@@ -150,7 +156,9 @@ pub(super) fn lrem(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 pub(super) fn lpos(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     const ZERO_RANK: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
                              negative to start from the end of the list";
-    let (mut rank, mut count, mut max_len) = (1, None, 0);
+    let mut rank = 1;
+    let mut count = None;
+    let mut max_len = 0;
     let mut options = args[1..].iter();
     while let Some(option) = options.next() {
         let value = option_value(&mut options)?;
@@ -162,9 +170,10 @@ pub(super) fn lpos(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (end, skipped) = (if rank < 0 { End::Last } else { End::First }, rank.unsigned_abs() as usize - 1);
+    let end = if rank < 0 { End::Last } else { End::First };
+    let skipped = rank.unsigned_abs() as usize - 1;
     let wanted = count.map_or(1, or_unlimited).saturating_add(skipped);
-    let found = search(slot, &args[0], (end, or_unlimited(max_len)), wanted)?;
+    let found = search(slot, &args[0], end, or_unlimited(max_len), wanted)?;
     let mut matches = found.into_iter().skip(skipped).map(Reply::count);
     Ok(if count.is_some() { Reply::Array(matches.collect()) } else { matches.next().unwrap_or(Reply::Null) })
 }

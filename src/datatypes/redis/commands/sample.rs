@@ -33,7 +33,8 @@ pub(super) fn count_and_option(args: &[Bytes], option: &[u8]) -> Outcome<(i64, b
 
 /// Returns random elements with their positions; see [`Random::sample`](crate::datatypes::redis::random::Random::sample).
 pub(super) fn sample<T: Variant>(slot: &mut Slot<'_>, count: i64) -> Outcome<Vec<(usize, Item)>> {
-    let (mut random, limit) = (slot.random.fork(), slot.limit());
+    let mut random = slot.random.fork();
+    let limit = slot.limit();
     let elements: &Sequence = slot.read::<T>()?;
     limit.check_count(usize::try_from(count).unwrap_or(0).min(elements.len()))?;
     let positions = random.sample(elements.len(), count)?.into_iter();
@@ -62,7 +63,8 @@ impl PageRequest {
         if !elements.is_paged() {
             return (elements.iter().map(convert).collect(), 0);
         }
-        let (start, mut bytes) = (elements.position_of_cursor(self.cursor), 0);
+        let start = elements.position_of_cursor(self.cursor);
+        let mut bytes = 0;
         let has_room = |item: &Item| {
             bytes += item.size();
             bytes - item.size() < MAX_SCAN_BYTES
@@ -102,7 +104,9 @@ pub(super) fn scan<T: Variant>(
 
 /// Returns the pattern and the number of elements to visit.
 fn scan_options(options: &[Bytes]) -> Outcome<(Option<&Bytes>, usize)> {
-    let (mut options, mut pattern, mut count) = (options.iter(), None, 0);
+    let mut options = options.iter();
+    let mut pattern = None;
+    let mut count = 0;
     while let Some(option) = options.next() {
         let value = option_value(&mut options)?;
         match &*Keyword::of(option) {

@@ -26,7 +26,8 @@ pub(super) fn strlen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn getrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (start, stop) = (integer(&args[0])?, integer(&args[1])?);
+    let start = integer(&args[0])?;
+    let stop = integer(&args[1])?;
     let value = slot.string()?.unwrap_or_default();
     // Unlike in a list, an index before the start selects the first byte.
     let [from, to] = [start, stop].map(|index| from_start(index, value.len()).max(0));
@@ -56,7 +57,8 @@ impl<'a> Options<'a> {
     /// Parses options. One may be repeated, but not combined with an alternative to it.
     fn parse(args: &'a [Bytes], is_set: bool) -> Outcome<Self> {
         use ExpiryOption::{KeepTtl, Persist, Time};
-        let (mut options, mut args) = (Self::default(), args.iter());
+        let mut options = Self::default();
+        let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut time = |format| option_value(&mut args).map(|value| Some(Time(format, value)));
             let earlier = options.expiry;

@@ -138,7 +138,8 @@ impl Script<'_> {
         if succeeded {
             return convert::to_reply(&result, slot.max_output(), meter);
         }
-        let (message, sha) = (failure_message(&result, meter)?, sha1_hex(self.source));
+        let message = failure_message(&result, meter)?;
+        let sha = sha1_hex(self.source);
         Ok(Reply::Error(match failed_line.get() {
             Some(line) => format!("{message} script: {sha}, on {CHUNK_NAME}:{line}."),
             // A tail call has replaced the script's frame.

@@ -14,7 +14,8 @@ pub(super) fn search(
     (text, pattern, from, is_plain): (LuaString, LuaString, usize, bool),
     meter: &Meter,
 ) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let mut matcher = Matcher { text: &text, captures: Vec::new(), steps: 0, max_steps: meter.steps_left() };
     let found = matcher.find(&pattern, from.saturating_sub(1), is_plain);
     meter.spend(STEPS_PER_CALL + matcher.steps as usize)?;
@@ -76,9 +77,10 @@ impl Matcher<'_> {
         let anchored = pattern.strip_prefix(b"^").filter(|_| !is_plain);
         let last = if anchored.is_some() { from.min(self.text.len()) } else { self.text.len() };
         for start in from..=last {
-            let end = match is_plain {
-                true => self.literal(start, pattern)?,
-                false => self.rest(start, anchored.unwrap_or(pattern), 0)?,
+            let end = if is_plain {
+                self.literal(start, pattern)?
+            } else {
+                self.rest(start, anchored.unwrap_or(pattern), 0)?
             };
             if let Some(end) = end {
                 return Ok(Some((start, end)));
@@ -111,15 +113,16 @@ impl Matcher<'_> {
                 [b'%', b'f', class @ ..] => self.frontier(at, class)?,
                 [b'%', digit @ b'0'..=b'9', tail @ ..] => (self.repeated_capture(at, *digit)?, tail),
                 _ => match split_item(pattern)? {
-                    (item, [b'?', tail @ ..]) => return self.longest(at, item, (0, 1), tail, depth),
-                    (item, [b'*', tail @ ..]) => return self.longest(at, item, (0, usize::MAX), tail, depth),
-                    (item, [b'+', tail @ ..]) => return self.longest(at, item, (1, usize::MAX), tail, depth),
+                    (item, [b'?', tail @ ..]) => return self.longest(at, item, 0, 1, tail, depth),
+                    (item, [b'*', tail @ ..]) => return self.longest(at, item, 0, usize::MAX, tail, depth),
+                    (item, [b'+', tail @ ..]) => return self.longest(at, item, 1, usize::MAX, tail, depth),
                     (item, [b'-', tail @ ..]) => return self.shortest(at, item, tail, depth),
                     (item, tail) => (self.is_at(at, item)?.then_some(at + 1), tail),
                 },
             };
             let Some(next) = next else { return Ok(None) };
-            (at, pattern) = (next, tail);
+            at = next;
+            pattern = tail;
         }
     }
 
@@ -128,7 +131,7 @@ impl Matcher<'_> {
         Ok(self.text.get(at).is_some_and(|byte| item_matches(item, *byte)))
     }
 
-    fn longest(&mut self, at: usize, item: &[u8], (min, max): (usize, usize), tail: &[u8], depth: usize) -> Matched {
+    fn longest(&mut self, at: usize, item: &[u8], min: usize, max: usize, tail: &[u8], depth: usize) -> Matched {
         let mut count = 0;
         while count < max && self.is_at(at + count, item)? {
             count += 1;

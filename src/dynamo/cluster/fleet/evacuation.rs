@@ -138,7 +138,7 @@ impl<'a> Evacuation<'a> {
             let older = self.snapshot.live().into_iter().rev().skip(1).collect();
             let request = RequestBody::Writes(Writes { writes: writes.clone() });
             let call = self.node.peers.call_in(receiver, request, self.snapshot.newest().version(), older, RPC_TIMEOUT);
-            let outcomes = match call.await?.tell {
+            let outcomes = match call.await?.into_body() {
                 Some(ReplyBody::WrittenEach(batch)) if batch.each.len() == writes.len() => batch.each,
                 Some(ReplyBody::Refused(refusal)) => return Err(CopyError::Refused(refusal.detail)),
                 _ => return Err(CopyError::UnexpectedReply),

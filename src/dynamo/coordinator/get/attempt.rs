@@ -144,10 +144,11 @@ impl ReadAttempt {
     /// Handles an event while the client waits.
     fn on_event(&mut self, now: Mono, event: Event) {
         let has_failed = matches!(event, Event::Replied(_, ReplicaReply::NoVote(_), _));
-        let actions = match has_failed && self.coordinator.layouts_changed(&self.located.snapshot) {
+        let actions = if has_failed && self.coordinator.layouts_changed(&self.located.snapshot) {
             // The caller retries in the new layouts, instead of waiting for the remaining replicas of the old ones.
-            true => self.core.on_deadline(now),
-            false => self.handle_event(now, event),
+            self.core.on_deadline(now)
+        } else {
+            self.handle_event(now, event)
         };
         self.perform(now, actions);
     }
@@ -191,7 +192,8 @@ impl ReadAttempt {
 
     /// Marks the local partition for recovery if its GC epoch is older than one that another owner has sealed.
     fn recover_if_rolled_back(&self, sealed: Epoch) {
-        let (inner, partition) = (&self.coordinator.inner, self.located.place.partition);
+        let inner = &self.coordinator.inner;
+        let partition = self.located.place.partition;
         let owns = self.located.route.live.len() == 1 && self.located.route.stores.contains(&inner.me);
         if owns && inner.replica.missed_sealed_epoch(partition, sealed) {
             let replica = inner.replica.clone();
@@ -288,7 +290,8 @@ impl ReadAttempt {
                     }
                     let explain = self.explain(now);
                     let digest = found.object.as_ref().and_then(|object| self.core.digest_of(object));
-                    let (epoch, generation) = (self.epochs.epoch, self.located.generation);
+                    let epoch = self.epochs.epoch;
+                    let generation = self.located.generation;
                     let found = CoordinatedRead {
                         object: found.object,
                         digest,
@@ -337,8 +340,10 @@ impl ReadAttempt {
         let inner = &self.coordinator.inner;
         let record = encode_object(object);
         if to == inner.me {
-            let (coordinator, located) = (self.coordinator.clone(), Arc::clone(&self.located));
-            let (counts, epoch) = (self.hold.layouts_of(to), self.epochs.epoch);
+            let coordinator = self.coordinator.clone();
+            let located = Arc::clone(&self.located);
+            let counts = self.hold.layouts_of(to);
+            let epoch = self.epochs.epoch;
             return Box::pin(async move {
                 let Inner { layout_manager, replica, .. } = &*coordinator.inner;
                 // Register as in flight before reading the layouts; see `InFlightOps`.
@@ -373,12 +378,14 @@ impl ReadAttempt {
         let epoch = self.epochs.epoch.0;
         let write = Write { target: self.located.target(), record, epoch, flush: false, repair: true };
         let budget = if awaited { time_left(self.deadline, self.now()) } else { BACKGROUND_REPAIR_TIMEOUT };
-        let (version, older) = (self.located.version(), self.located.older_versions());
+        let version = self.located.version();
+        let older = self.located.older_versions();
         let call =
             inner.peers.traced(self.located.trace).call_in(to, RequestBody::Write(write), version, older, budget);
-        let (coordinator, counts) = (self.coordinator.clone(), self.hold.layouts_of(to));
+        let coordinator = self.coordinator.clone();
+        let counts = self.hold.layouts_of(to);
         Box::pin(async move {
-            let ok = match call.await.map(|reply| reply.tell) {
+            let ok = match call.await.map(|reply| reply.into_body()) {
                 // The repair counts only if the replica accepted it in every required layout.
                 Ok(Some(ReplyBody::Written(written))) => {
                     let counted = counts.iter().all(|layout| written.layouts.contains(layout));
@@ -431,7 +438,10 @@ impl ReadAttempt {
             ),
         };
         let mut error = Error::new(code, Outcome::Unknown, detail);
-        (error.required, error.answered, error.n, error.layout) = (Some(needed), Some(answered), Some(n), Some(layout));
+        error.required = Some(needed);
+        error.answered = Some(answered);
+        error.n = Some(n);
+        error.layout = Some(layout);
         self.located.report_replicas(&mut error, self.core.states());
         if code == ErrorCode::ReplicasFailed { self.coordinator.with_retry_after(error) } else { error }
     }

@@ -59,7 +59,8 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
         let reply = reply_of_read(Err(error), None);
         return Some(LocalReply { reply, epochs: NO_EPOCHS, memory: RecordPermit::default() });
     }
-    let (place, replica) = (&located.place, &coordinator.inner.replica);
+    let place = &located.place;
+    let replica = &coordinator.inner.replica;
     // Order matters: take the epoch before reading the record, and the sealed epoch after.
     let epoch = replica.epoch(place.partition);
     let (found, digest) = replica.read_cached_with_digest(place)?;
@@ -105,7 +106,7 @@ pub(super) fn ask_peer(
     hedge: Option<Step>,
 ) -> BoxFuture<'static, Event> {
     let have = have.map(|digest| Bytes::copy_from_slice(&digest.0));
-    let read = Read { target: located.target(), have, to_mend: false };
+    let read = Read::new(located.target(), have);
     let version = located.snapshot.read_version();
     let trace = hedge.as_ref().and_then(|hedge| Some(hedge.span.as_ref()?.trace)).or(located.trace);
     let coordinator = coordinator.clone();
@@ -114,7 +115,7 @@ pub(super) fn ask_peer(
         let reply = call.await;
         hedge.into_iter().for_each(|hedge| hedge.end(coordinator.inner.env.clock.now()));
         let body = match reply {
-            Ok(reply) => reply.tell,
+            Ok(reply) => reply.into_body(),
             Err(error) => return Event::Replied(to, ReplicaReply::NoVote(classify_call_error(&error)), NO_EPOCHS),
         };
         let epochs = match &body {

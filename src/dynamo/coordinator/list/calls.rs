@@ -105,15 +105,14 @@ impl ListCall {
         let inner = &self.coordinator.inner;
         let budget = self.limit.budget(time_left(deadline, inner.env.clock.now()));
         let wants_objects = list.records;
-        let listed = match store == inner.me {
-            true => {
-                inner.env.timeout(budget, self.list_locally(&list, budget)).await.unwrap_or(Err(NoVote::TimedOut))?
-            }
-            false => tokio::select! {
+        let listed = if store == inner.me {
+            inner.env.timeout(budget, self.list_locally(&list, budget)).await.unwrap_or(Err(NoVote::TimedOut))?
+        } else {
+            tokio::select! {
                 biased;
                 listed = self.list_at_peer(store, list, budget) => listed?,
                 () = self.until_down(store), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
-            },
+            }
         };
         let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
         let from_wire =
@@ -143,10 +142,10 @@ impl ListCall {
             Err(ExtensionError::Unsupported)
         };
         let body = match reply {
-            Ok(reply) => reply.tell,
+            Ok(reply) => reply.into_body(),
             Err(ExtensionError::Unsupported) if is_plain => {
                 let reply = peers.call(store, RequestBody::List(request.list), read_layout, budget).await;
-                reply.map_err(|error| classify_call_error(&error))?.tell
+                reply.map_err(|error| classify_call_error(&error))?.into_body()
             }
             Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
             Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
@@ -170,7 +169,7 @@ impl ListCall {
         let counted = [self.snapshot.read_version()];
         let named = RequestLayouts { sender: inner.me, newest: current.newest().version(), counted: &counted };
         let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.scan, budget).await;
-        listed.map_err(|refused| match refused.tell {
+        listed.map_err(|refused| match refused.into_body() {
             Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
             _ => NoVote::Failed,
         })

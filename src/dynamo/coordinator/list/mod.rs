@@ -245,7 +245,8 @@ impl Keys for ListRules {
 impl FoundKey {
     fn of(object: Object, now: Wall, bytes: usize) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let (siblings, expired) = (count(views(&object, now).len()), count(expired(&object, now)));
+        let siblings = count(views(&object, now).len());
+        let expired = count(expired(&object, now));
         Self { digest: object.digest(), siblings, expired, object: Some(object), bytes }
     }
 }
@@ -273,7 +274,8 @@ impl PartitionEpochs {
     fn record(&mut self, read: &[WirePartitionEpochs]) {
         for WirePartitionEpochs { partition, epoch, sealed } in read {
             let (least, greatest) = self.0.entry(*partition).or_insert((*epoch, *sealed));
-            (*least, *greatest) = ((*least).min(*epoch), (*greatest).max(*sealed));
+            *least = (*least).min(*epoch);
+            *greatest = (*greatest).max(*sealed);
         }
     }
 
@@ -358,7 +360,8 @@ impl Coordinator {
             return Err(to_error(LevelError::AnyReads));
         }
         let layout = snapshot.newest();
-        let (grid, settings) = (layout.grid(), layout.settings(&plan.bucket));
+        let grid = layout.grid();
+        let settings = layout.settings(&plan.bucket);
         let requirements: Result<Vec<_>, LevelError> =
             grid.partitions().map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r)).collect();
         let requirements = requirements.map_err(to_error)?;
@@ -377,8 +380,8 @@ impl Coordinator {
             .avoiding(self.inner.peers.up().avoided())
             .with_tiers(distances.tiers());
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
-        let (mut pending, mut under): (Pending<(usize, ListReply)>, PartitionEpochs) =
-            (Pending::new(), PartitionEpochs::default());
+        let mut pending: Pending<(usize, ListReply)> = Pending::new();
+        let mut under: PartitionEpochs = PartitionEpochs::default();
         let clock = Arc::clone(&self.inner.env.clock);
         let mut late = clock.sleep(time_left(deadline, clock.now()));
         loop {

@@ -304,9 +304,10 @@ impl<'a> IndexRead<'a> {
         let ListPlan { bucket, r, .. } = self.plan;
         let name = &self.query.index.name;
         let silent = || assignment.gaps.iter().flat_map(|gap| &gap.silent);
-        let advice = match silent().any(|(_, reason)| *reason == NoVote::Syncing) {
-            true => format!("some are still building it or syncing; see `quorate index show {bucket} {name}`"),
-            false => "retry with the same cursor".to_owned(),
+        let advice = if silent().any(|(_, reason)| *reason == NoVote::Syncing) {
+            format!("some are still building it or syncing; see `quorate index show {bucket} {name}`")
+        } else {
+            "retry with the same cursor".to_owned()
         };
         let detail = format!("too few replicas can answer from index {name} at r={r}; {advice}");
         let states: BTreeSet<_> = silent().map(|(store, reason)| (*store, reason.as_str())).collect();

@@ -80,7 +80,8 @@ pub(super) async fn scan_local_keys(
         let detail = format!("bucket generation mismatch: this node has generation {generation}");
         return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
     }
-    let (mut partitions, mut unlisted) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+    let mut partitions = Vec::with_capacity(request.partitions.len());
+    let mut unlisted = Vec::new();
     let me = snapshot.agreed_layout(named).and_then(|layout| layout.member_by_store(snapshot.me));
     for &partition in &request.partitions {
         if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {

@@ -57,7 +57,8 @@ impl Coordinator {
     async fn local_copy(&self, located: &ObjectRoute) -> LocalCopy {
         let record = self.inner.replica.read(located.place.clone()).await.ok().flatten();
         let siblings = record.and_then(|record| decode_head(&record).ok()).map(|head| head.siblings);
-        let (siblings, now) = (siblings.unwrap_or_default(), self.inner.env.clock.wall());
+        let siblings = siblings.unwrap_or_default();
+        let now = self.inner.env.clock.wall();
         if siblings.iter().any(|sibling| sibling.is_live(now)) {
             LocalCopy::Live
         } else if siblings.iter().any(|sibling| sibling.expires_at > Some(LONG_AGO)) {

@@ -75,7 +75,8 @@ impl WriteTask {
 
     /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
     async fn wait_for_version(&mut self, local_write: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
-        let (claim, deadline) = (local_write.claim(), self.deadline);
+        let claim = local_write.claim();
+        let deadline = self.deadline;
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
         let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned_or_rejected()), &claim, deadline).await;
         let minted = match waited {
@@ -112,7 +113,8 @@ impl WriteTask {
         let requirement = self.coordinator.write_requirement(&self.located, self.plan.w).ok()?;
         let (recorder, explain_from) = self.coordinator.recorder(self.plan.explain, self.began);
         self.explain_from = explain_from;
-        let (env, me) = (&self.coordinator.inner.env, self.coordinator.inner.me);
+        let env = &self.coordinator.inner.env;
+        let me = self.coordinator.inner.me;
         // Simulation may delay the other sends, so that exactly W replicas have the write when it is acknowledged.
         let immediate = if env.buggify.at(rare_paths::STAGGER_REPLICA_WRITES) {
             requirement.groups().iter().map(|group| group.need).sum::<usize>().saturating_sub(1)
@@ -144,7 +146,8 @@ impl WriteTask {
 
     /// Returns a future that reports the local commit as an owner's or a fallback's ack.
     fn local_commit(&self, local_write: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
-        let (from, is_fallback) = (self.coordinator.inner.me, self.fallback_for.is_some());
+        let from = self.coordinator.inner.me;
+        let is_fallback = self.fallback_for.is_some();
         let layouts = core.layouts_of(core.owner_replaced_by(from).unwrap_or(from));
         Box::pin(async move {
             match local_write.durable().await.map_err(|error| classify_replica_error(&error)) {
@@ -182,7 +185,8 @@ impl WriteTask {
     /// Waits for the next event or timer and returns the resulting actions, or `None` if there is nothing left to wait for.
     async fn next_actions(&mut self, write: &mut Replication, timers: &mut Timers) -> Option<Vec<PutAction>> {
         let Replication { coordinated, core, pending, hints_finished, .. } = write;
-        let (clock, me) = (&self.coordinator.inner.env.clock, self.coordinator.inner.me);
+        let clock = &self.coordinator.inner.env.clock;
+        let me = self.coordinator.inner.me;
         let actions = tokio::select! {
             biased;
             event = pending.next() => match event? {
@@ -236,7 +240,8 @@ impl WriteTask {
             return;
         }
         write.hints_started.extend(&failed);
-        let (place, digest) = (self.located.place.clone(), write.coordinated.digest);
+        let place = self.located.place.clone();
+        let digest = write.coordinated.digest;
         let hint = self.coordinator.clone().store_hints(place, digest, failed.clone());
         write.pending.push(Box::pin(async move {
             hint.await;
@@ -249,7 +254,8 @@ impl WriteTask {
         if !write.core.is_decided() || write.hints_finished.len() != write.hints_started.len() {
             return false;
         }
-        let (me, peers) = (self.coordinator.inner.me, &self.coordinator.inner.peers);
+        let me = self.coordinator.inner.me;
+        let peers = &self.coordinator.inner.peers;
         let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !peers.up().is_up(store));
         write.core.pending_owners().all(abandoned) && write.core.pending_fallbacks().all(abandoned)
     }
@@ -262,7 +268,8 @@ impl WriteTask {
             return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
         }
         for owner in missed.into_iter().filter(|owner| !core.is_hinted(*owner)) {
-            let (record, epoch) = (coordinated.record.clone(), coordinated.epoch);
+            let record = coordinated.record.clone();
+            let epoch = coordinated.epoch;
             if let Err(error) = self.coordinator.store_local_hint(&self.located, owner, record, epoch, false).await {
                 debug!(%owner, fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
             }

@@ -44,7 +44,8 @@ impl WriteTask {
         core: &PutCore,
         coordinated: &VersionedWrite,
     ) -> BoxFuture<'static, Event> {
-        let (inner, flush) = (&self.coordinator.inner, self.must_flush(to, core));
+        let inner = &self.coordinator.inner;
+        let flush = self.must_flush(to, core);
         if to == inner.me {
             return self.write_to_local_replica(coordinated, flush);
         }
@@ -73,11 +74,15 @@ impl WriteTask {
 
     /// Applies the write to the local replica again after a layout change, as for any other owner.
     fn write_to_local_replica(&self, coordinated: &VersionedWrite, flush: bool) -> BoxFuture<'static, Event> {
-        let (rules, class) = (self.located.rules, self.located.class);
-        let (place, dot, minted) = (self.located.place.clone(), coordinated.dot, coordinated.record.clone());
-        let (cause, epoch) = (MergeCause::Written, coordinated.epoch);
-        let (coordinator, validation) =
-            (self.coordinator.clone(), self.coordinator.validate_local_write(&self.located));
+        let rules = self.located.rules;
+        let class = self.located.class;
+        let place = self.located.place.clone();
+        let dot = coordinated.dot;
+        let minted = coordinated.record.clone();
+        let cause = MergeCause::Written;
+        let epoch = coordinated.epoch;
+        let coordinator = self.coordinator.clone();
+        let validation = self.coordinator.validate_local_write(&self.located);
         Box::pin(async move {
             let inner = &coordinator.inner;
             let from = inner.me;
@@ -119,13 +124,17 @@ impl WriteTask {
         let coordinator = self.coordinator.clone();
         let flush = self.must_flush(to, core);
         let VersionedWrite { record, epoch, dot, .. } = coordinated;
-        let (record, epoch, dot) = (record.clone(), *epoch, *dot);
-        let (place, rules) = (self.located.place.clone(), self.located.rules);
+        let record = record.clone();
+        let epoch = *epoch;
+        let dot = *dot;
+        let place = self.located.place.clone();
+        let rules = self.located.rules;
         if to == coordinator.inner.me {
             pending.push(Box::pin(async move {
                 let replica = &coordinator.inner.replica;
                 let keep = |record, Epoch(epoch)| {
-                    let (place, sealed) = (place.clone(), replica.highest_known_sealed(place.partition));
+                    let sealed = replica.highest_known_sealed(place.partition);
+                    let place = place.clone();
                     replica.store_value_hint(ValueHintRequest {
                         place,
                         owner,
@@ -155,7 +164,8 @@ impl WriteTask {
             return;
         }
         let budget = time_left(self.deadline, coordinator.inner.env.clock.now()) + MAX_LATE_ACK_WAIT;
-        let (version, older) = (self.located.version(), self.located.older_versions());
+        let version = self.located.version();
+        let older = self.located.older_versions();
         let keep = self.located.hint_request(
             owner,
             record,
@@ -178,7 +188,7 @@ impl WriteTask {
                 reply = peers.call_in(to, RequestBody::Keep(keep), version, older.clone(), budget).await;
             }
             match reply {
-                Ok(reply) => match reply.tell {
+                Ok(reply) => match reply.into_body() {
                     Some(ReplyBody::Written(written)) => {
                         Event::FallbackAcked { from: to, layouts: written.layouts, flushed: written.flushed }
                     }
@@ -197,7 +207,8 @@ impl WriteTask {
     /// Fetches layout state from a replica whose ack omitted a layout that is still live here. The coordinator then
     /// drops that layout too, or retries as after a layout mismatch.
     pub(super) fn sync_after_partial_ack(&self, from: StoreId) -> BoxFuture<'static, Event> {
-        let (coordinator, snapshot) = (self.coordinator.clone(), Arc::clone(&self.located.snapshot));
+        let coordinator = self.coordinator.clone();
+        let snapshot = Arc::clone(&self.located.snapshot);
         Box::pin(async move {
             if !coordinator.layouts_changed(&snapshot) {
                 coordinator.sync_layouts_with(from).await;
@@ -254,7 +265,7 @@ impl OwnerCall {
             reply = self.send(record, epoch).await;
         }
         let from = self.to;
-        match reply.map(|reply| reply.tell) {
+        match reply.map(Reply::into_body) {
             Ok(Some(ReplyBody::Written(ack))) => self.acked(ack, resent_unseen),
             Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
                 self.coordinator.sync_layouts_with(from).await;
@@ -273,7 +284,8 @@ impl Coordinator {
     /// collected.
     pub(super) async fn reread_for_resend(&self, place: &Place, dot: Dot) -> Option<(Bytes, Epoch)> {
         let Inner { replica, layout_manager, .. } = &*self.inner;
-        let (id, snapshot) = (name_of(&place.stored)?.0, layout_manager.snapshot()?);
+        let id = name_of(&place.stored)?.0;
+        let snapshot = layout_manager.snapshot()?;
         let owns = snapshot.can_coordinate(place.partition, &id.bucket);
         let epoch = if owns { replica.epoch(place.partition) } else { replica.unowned_epoch(place.partition) };
         let record = replica.read_for_recovery(place.clone()).await.ok()??;
@@ -309,5 +321,5 @@ impl Coordinator {
 /// Returns whether the replica rejected the record because it predates a sealed GC epoch.
 fn is_rejected_by_gc_seal<E>(reply: &Result<Reply, E>) -> bool {
     let sealed = |body: &ReplyBody| matches!(body, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed);
-    reply.as_ref().is_ok_and(|reply| reply.tell.as_ref().is_some_and(sealed))
+    reply.as_ref().is_ok_and(|reply| reply.body().is_some_and(sealed))
 }

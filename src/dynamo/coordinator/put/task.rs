@@ -121,8 +121,10 @@ impl WriteTask {
                      applied"
                 );
                 let mut error = Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail);
-                (error.required, error.answered, error.n, error.layout) =
-                    (Some(needed), Some(answered), Some(n), Some(layout));
+                error.required = Some(needed);
+                error.answered = Some(answered);
+                error.n = Some(n);
+                error.layout = Some(layout);
                 self.located.report_replicas(&mut error, core.states());
                 error.explain = explain.map(Box::new);
                 Err(error)

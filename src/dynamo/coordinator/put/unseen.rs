@@ -209,7 +209,7 @@ impl Unseen {
             let peers = inner.peers.traced(located.trace);
             let call =
                 peers.call_in(owner, RequestBody::Write(write), located.version(), located.older_versions(), budget);
-            if !matches!(call.await.map(|reply| reply.tell), Ok(Some(ReplyBody::Written(_)))) {
+            if !matches!(call.await.map(|reply| reply.into_body()), Ok(Some(ReplyBody::Written(_)))) {
                 return Err(failed());
             }
         }
@@ -225,10 +225,10 @@ impl Unseen {
             let record = inner.replica.read(located.place.clone()).await.ok().flatten();
             return record.and_then(|record| decode_object(record).ok()).ok_or_else(failed);
         }
-        let read = RequestBody::Read(Read { target: located.target(), have: None, to_mend: true });
+        let read = RequestBody::Read(Read::for_recovery(located.target(), None));
         let budget = self.deadline.since(inner.env.clock.now());
         let reply = inner.peers.traced(located.trace).call(owner, read, located.version(), budget).await;
-        let copy = match reply.map(|reply| reply.tell) {
+        let copy = match reply.map(|reply| reply.into_body()) {
             Ok(Some(ReplyBody::Copy(copy))) => copy,
             Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
                 self.coordinator.sync_layouts_with(owner).await;

@@ -94,7 +94,8 @@ async fn step(
                 return Ok(no(&format_args!("it is not in contact with replica {}", snapshot.chain.name(*store))));
             }
             let stable_in = snapshot.chain.is_stable(partition).then(|| snapshot.newest().version());
-            let (layout, me) = (snapshot.newest().clone(), snapshot.me);
+            let layout = snapshot.newest().clone();
+            let me = snapshot.me;
             let owns = move |bucket: &Bucket| replicas_of(&layout, partition, Some(bucket)).contains(me);
             match replica.mark(partition, round, stable_in, Arc::new(owns)).await? {
                 Ok(()) => Ok(()),
@@ -105,14 +106,15 @@ async fn step(
                 Err(reason) => no(&reason),
             }
         }
-        GcRequestStep::Drain => match replica.drain(partition, id.epoch).await? {
-            true => Ok(()),
-            false => {
+        GcRequestStep::Drain => {
+            if replica.drain(partition, id.epoch).await? {
+                Ok(())
+            } else {
                 // After an undetected rollback, this shows which hints the owners will never accept.
                 replica.record_peer_epochs(partition, Epoch(request.sealed), Epoch::FIRST).await?;
                 no(&"it has undelivered hints from before the GC round")
             }
-        },
+        }
         GcRequestStep::Seal => replica.seal(partition, id).await?.or_else(|reason| no(&reason)),
         GcRequestStep::Drop => replica.drop_round(partition, id).await?.map(drop).or_else(|reason| no(&reason)),
         GcRequestStep::Forget => {

@@ -109,7 +109,7 @@ impl Bundles {
         let call = self.peers.call_in(to, body, newest, layouts, self.timeout);
         let unbatched = Arc::clone(&self.unbatched);
         Box::pin(async move {
-            let response = call.await.map(|reply| reply.tell);
+            let response = call.await.map(|reply| reply.into_body());
             let together = answers.len() > 1;
             let failed = match &response {
                 Ok(Some(ReplyBody::Refused(refused))) => refused.why() == RefusalCode::Unknown,
@@ -142,7 +142,8 @@ impl Bundles {
 
 /// Packs writes into frames of at most `max` writes, in order.
 fn frames(waiting: Vec<QueuedWrite>, max: usize) -> Vec<Vec<QueuedWrite>> {
-    let (mut frames, mut bytes): (Vec<Vec<QueuedWrite>>, _) = (Vec::new(), FULL);
+    let mut frames: Vec<Vec<QueuedWrite>> = Vec::new();
+    let mut bytes = FULL;
     for one in waiting {
         let size = one.write.record.len();
         match frames.last_mut() {

@@ -36,15 +36,18 @@ impl RecoveryWorker {
         let up = self.peers.up();
         let all: BTreeSet<StoreId> = groups.iter().flatten().copied().filter(|store| up.is_up(*store)).collect();
         let version = snapshot.newest().version();
-        let (mut answered, mut sealed, mut epoch) = (BTreeSet::new(), Epoch::FIRST, Epoch(u64::MAX));
+        let mut answered = BTreeSet::new();
+        let mut sealed = Epoch::FIRST;
+        let mut epoch = Epoch(u64::MAX);
         // The second pass sends the highest sealed epoch, so that rolled-back replicas identify themselves.
         for _ in 0..2 {
             // All replicas marked any drained epoch, so their minimum is an upper bound on it.
-            (answered, epoch) = (BTreeSet::new(), Epoch(u64::MAX));
+            answered = BTreeSet::new();
+            epoch = Epoch(u64::MAX);
             let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
             let response = all.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT));
             for (store, response) in all.iter().zip(join_all(response).await) {
-                if let Ok(Some(ReplyBody::Collected(response))) = response.map(|reply| reply.tell) {
+                if let Ok(Some(ReplyBody::Collected(response))) = response.map(|reply| reply.into_body()) {
                     sealed = sealed.max(Epoch(response.sealed));
                     if !response.syncing && !response.behind {
                         epoch = epoch.min(Epoch(response.epoch));
@@ -72,8 +75,8 @@ impl RecoveryWorker {
         let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
         let response =
             join_all(owners.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT))).await;
-        let response =
-            owners.iter().zip(response).map(|(store, response)| match response.map(|reply| (reply.head, reply.tell)) {
+        let response = owners.iter().zip(response).map(|(store, response)| {
+            match response.map(|reply| (reply.head, reply.into_body())) {
                 Ok((head, Some(ReplyBody::Collected(_)))) if head < version => {
                     Err(self.peer_error(*store, RepairError::SourceLacksLayout(version)))
                 }
@@ -83,7 +86,8 @@ impl RecoveryWorker {
                 }
                 Ok(_) => Err(self.peer_error(*store, RepairError::UnexpectedReply)),
                 Err(error) => Err(self.peer_error(*store, error.into())),
-            });
+            }
+        });
         response.collect()
     }
 
@@ -96,7 +100,8 @@ impl RecoveryWorker {
         partition: PartitionId,
         others: &[StoreId],
     ) -> Result<Vec<StoreId>, RepairError> {
-        let (mut sealed, mut response) = (self.replica.sealed(partition), Vec::new());
+        let mut sealed = self.replica.sealed(partition);
+        let mut response = Vec::new();
         // The second pass sends the highest sealed epoch, so that other rolled-back replicas notice.
         for _ in 0..2 {
             response = self.fetch_gc_statuses(partition, others, sealed).await?;
@@ -146,9 +151,11 @@ impl RecoveryWorker {
         // Register as in flight, which delays acknowledging newer layouts.
         let _guard = self.layout_manager.in_flight().take();
         let transfer = self.fetch_gc_state(partition, gc_sources).await?;
-        let (snapshot, others) = (self.layout_manager.snapshot(), self.other_replicas(partition));
+        let snapshot = self.layout_manager.snapshot();
+        let others = self.other_replicas(partition);
         let Some(snapshot) = snapshot else { return Err(RepairError::NotInCluster) };
-        let (mut needs_resync, mut sealed) = (BTreeSet::from([snapshot.me]), transfer.sealed());
+        let mut needs_resync = BTreeSet::from([snapshot.me]);
+        let mut sealed = transfer.sealed();
         for (store, response) in self.fetch_gc_statuses(partition, &others, sealed).await? {
             sealed = sealed.max(Epoch(response.sealed));
             if response.syncing || response.behind || response.damaged {
@@ -171,7 +178,8 @@ impl RecoveryWorker {
             let names: Vec<String> = needs_resync.iter().map(|store| self.layout_manager.name(*store)).collect();
             return Err(RepairError::MajorityNeedsRecovery { partition, names: names.join(", ") });
         }
-        let (layout_manager, me) = (self.layout_manager.clone(), snapshot.me);
+        let layout_manager = self.layout_manager.clone();
+        let me = snapshot.me;
         let shared = move |bucket: &Bucket| {
             layout_manager.snapshot().is_some_and(|snapshot| {
                 let ended = snapshot.chain.removed_stores();

@@ -43,7 +43,8 @@ impl Attendance {
         recorded: &Layout,
         is_up: impl Fn(StoreId) -> bool,
     ) -> Result<BTreeSet<StoreId>, AttemptError> {
-        let (mut absent, mut reasons) = (BTreeSet::new(), Vec::new());
+        let mut absent = BTreeSet::new();
+        let mut reasons = Vec::new();
         for member in newest.members() {
             let reason = match self.causes.get(&member.name).and_then(|causes| causes.get(CHANCES - 1)) {
                 Some(cause) => cause.clone(),

@@ -62,7 +62,8 @@ pub async fn handle_snapshot_request(
     layout_manager: &LayoutManager,
     request: SnapshotStepRequest,
 ) -> SnapshotStepReply {
-    let (step, name) = (request.step(), request.name.clone());
+    let step = request.step();
+    let name = request.name.clone();
     if step == SnapshotRequestStep::List {
         return match replica.with_copies(complete_copies).await {
             Ok(copies) => {
@@ -79,12 +80,14 @@ pub async fn handle_snapshot_request(
         return refused("invalid snapshot name");
     }
     if step == SnapshotRequestStep::Remove {
-        let done =
-            replica.with_copies(move |copies| match complete_copies(copies)?.iter().any(|(kept, _)| *kept == name) {
-                true => copies.remove(&name),
+        let done = replica.with_copies(move |copies| {
+            if complete_copies(copies)?.iter().any(|(kept, _)| *kept == name) {
+                copies.remove(&name)
+            } else {
                 // Never remove a copy that is still being created.
-                false => Ok(()),
-            });
+                Ok(())
+            }
+        });
         return match done.await {
             Ok(()) => SnapshotStepReply { done: true, ..SnapshotStepReply::default() },
             Err(error) => refused(error.to_string()),
@@ -160,7 +163,8 @@ async fn run_step(
             weighed.map(|weight| replica.note_copy_weight(weight)).map_err(StepError::from)
         }
         SnapshotStep::Finish => {
-            let (name, manifest) = (request.name.clone(), request.manifest.clone());
+            let name = request.name.clone();
+            let manifest = request.manifest.clone();
             replica.with_copies(move |copies| copies.note(&name, &manifest)).await.map_err(StepError::from)
         }
     };

@@ -41,9 +41,10 @@ impl Preparation {
     /// Has the members flush their stores, and returns the names of those whose disks are hung.
     pub(super) async fn find_hung_disks(&self, members: impl Iterator<Item = &Member>) -> Vec<String> {
         let checks = members.map(|member| async move {
-            let check = match member.store == self.replica.identity().store() {
-                true => Ok(self.check_disk().await),
-                false => self.peers.send(member.store, &PrepareSnapshot {}, DISK_TIMEOUT + NETWORK_TIME).await,
+            let check = if member.store == self.replica.identity().store() {
+                Ok(self.check_disk().await)
+            } else {
+                self.peers.send(member.store, &PrepareSnapshot {}, DISK_TIMEOUT + NETWORK_TIME).await
             };
             check.is_ok_and(|check| check.is_hung).then(|| member.name.clone())
         });

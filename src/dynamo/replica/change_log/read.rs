@@ -59,10 +59,12 @@ impl Replica {
 
     /// Reads entries up to the end of the empty page `at_head`.
     async fn scan_log(&self, log: Arc<ChangeLog>, request: ReadLog, at_head: LogPage) -> Result<LogPage, ReplicaError> {
-        let (drift, buggify) = (self.inner.change_logs.max_clock_drift, self.inner.buggify.clone());
+        let drift = self.inner.change_logs.max_clock_drift;
+        let buggify = self.inner.buggify.clone();
         let page = self.run_read(PartitionId(log.feed.bucket_id as u32), move |storage| {
             loop {
-                let (stored, trimmed) = (StoredLog { storage, feed: log.feed }, log.state.lock().trimmed);
+                let stored = StoredLog { storage, feed: log.feed };
+                let trimmed = log.state.lock().trimmed;
                 let page = read_log(stored, trimmed, &request, at_head.clone(), drift, &buggify);
                 // Retention may have deleted records during the read.
                 let now_trimmed = log.state.lock().trimmed;
@@ -115,7 +117,8 @@ fn read_log(
     buggify: &Buggify,
 ) -> Result<LogPage, StorageError> {
     let expired = LogPage { status: LogStatus::Trimmed.into(), ..LogPage::default() };
-    let (mut page, mut after) = (at_head, request.after);
+    let mut page = at_head;
+    let mut after = request.after;
     if (1..trimmed.offset).contains(&after.offset) {
         if !buggify.breaks(bugs::FEED_SKIPS_TRIMMED_ENTRIES) {
             return Ok(expired);
@@ -152,7 +155,8 @@ fn read_entries(
     let mut keys = BTreeSet::new();
     for record in stored.records(after, page.head) {
         for entry in record?.entries()?.into_iter().filter(|entry| entry.position.offset > after) {
-            let (end, end_layout) = (entry.position, entry.layout);
+            let end = entry.position;
+            let end_layout = entry.layout;
             if (entry.key.is_empty() || entry.key.starts_with(&request.prefix)) && keys.insert(entry.key.clone()) {
                 page.entries.push(entry);
             }

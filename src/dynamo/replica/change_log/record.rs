@@ -38,7 +38,8 @@ fn malformed() -> StorageError {
 
 /// Returns the feeds that have a stored log.
 pub(super) fn stored_feeds(storage: &dyn Storage) -> Result<Vec<FeedId>, StorageError> {
-    let (mut feeds, mut from) = (Vec::new(), meta_keys::CHANGE_LOGS.to_vec());
+    let mut feeds = Vec::new();
+    let mut from = meta_keys::CHANGE_LOGS.to_vec();
     while let Some(entry) =
         storage.scan(Keyspace::Meta, Included(&from), Excluded(&end_of(meta_keys::CHANGE_LOGS))).next()
     {
@@ -82,7 +83,8 @@ impl Record {
     }
 
     pub(super) fn entries(&self) -> Result<Vec<LogEntry>, StorageError> {
-        let (mut rest, mut entries) = (self.keys.clone(), Vec::new());
+        let mut rest = self.keys.clone();
+        let mut entries = Vec::new();
         while !rest.is_empty() {
             let len = rest.try_get_u16().ok().map(usize::from).filter(|len| *len <= rest.len());
             let key = rest.split_to(len.ok_or_else(malformed)?);
@@ -111,7 +113,8 @@ impl<'a> StoredLog<'a> {
 
     /// Iterates over the records that end after offset `after` and no later than `upto`.
     pub(super) fn records(self, after: u64, upto: u64) -> impl Iterator<Item = Result<Record, StorageError>> + 'a {
-        let (from, to) = (key_of(self.feed, after.saturating_add(1)), key_of(self.feed, upto));
+        let from = key_of(self.feed, after.saturating_add(1));
+        let to = key_of(self.feed, upto);
         let entries = self.storage.scan(Keyspace::Meta, Included(&from), Included(&to));
         entries.map(|entry| entry.and_then(|(key, value)| Record::decode(&key, value)))
     }

@@ -19,7 +19,8 @@ fn empty_log() -> Arc<ChangeLog> {
 
 #[test]
 fn record_format_is_stable() {
-    let (storage, logs) = (disk().open().unwrap(), ChangeLogs { layout: AtomicU64::new(5), ..ChangeLogs::default() });
+    let storage = disk().open().unwrap();
+    let logs = ChangeLogs { layout: AtomicU64::new(5), ..ChangeLogs::default() };
     storage.commit(add(&logs, &empty_log(), &["a", "bc"], 0x0102).0, Durability::Os).unwrap();
     let (key, value) = storage.scan(Keyspace::Meta, Unbounded, Unbounded).next().unwrap().unwrap();
     assert_eq!(key, &b"~changes/\x40\0\0\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x38"[..]);
@@ -32,7 +33,9 @@ fn record_format_is_stable() {
 
 #[test]
 fn reopened_log_continues_after_a_record_that_a_crash_left_out() {
-    let (storage, logs, log) = (disk().open().unwrap(), ChangeLogs::default(), empty_log());
+    let storage = disk().open().unwrap();
+    let logs = ChangeLogs::default();
+    let log = empty_log();
     for time in [10, 20, 30, 25, 40] {
         let (batch, appended) = add(&logs, &log, &["key"], time);
         if time != 20 {

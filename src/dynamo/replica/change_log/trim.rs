@@ -18,7 +18,8 @@ impl Replica {
     /// Deletes the records that are older than `oldest` or beyond `max_bytes` per log. Returns the bytes that remain.
     pub(crate) async fn trim_change_logs(&self, oldest: Wall, max_bytes: u64) -> Result<u64, ReplicaError> {
         let all: Vec<Arc<ChangeLog>> = self.inner.change_logs.all.lock().values().cloned().collect();
-        let (mut bytes, mut failure) = (0, None);
+        let mut bytes = 0;
+        let mut failure = None;
         for log in all {
             let shard = PartitionId(log.feed.bucket_id as u32);
             loop {
@@ -45,7 +46,8 @@ impl Shard {
             (state.trimmed, state.head, state.pending.is_empty())
         };
         let before = trimmed;
-        let (stored, mut batch) = (StoredLog { storage: &*self.storage, feed: log.feed }, Batch::new());
+        let stored = StoredLog { storage: &*self.storage, feed: log.feed };
+        let mut batch = Batch::new();
         for record in stored.records(trimmed.offset, head.offset).take(CHUNK) {
             let record = match record {
                 Err(error @ StorageError::Corrupt { .. }) => {

@@ -117,7 +117,8 @@ impl Shard {
         kept: HintedObject,
         since: Option<Wall>,
     ) -> Result<(), ReplicaError> {
-        let (revision, since) = (digest_of_record(&kept.record), since.unwrap_or_else(|| self.env.clock.wall()));
+        let revision = digest_of_record(&kept.record);
+        let since = since.unwrap_or_else(|| self.env.clock.wall());
         let left = Hint { owed: true, revision, since, kept: Some(kept), refers: false };
         let grows = work.added_bytes;
         let slot = self.slot(work, owner, &place.stored)?;
@@ -150,7 +151,8 @@ impl Shard {
 
     /// Merges a key's value hints for all targets. Returns the record and the lowest read epoch.
     fn merged_value_hints(&self, place: &Place, rules: &MergeRules) -> Result<Option<(Bytes, u64)>, ReplicaError> {
-        let (mut one, mut all): (Option<Bytes>, Option<Object>) = (None, None);
+        let mut one: Option<Bytes> = None;
+        let mut all: Option<Object> = None;
         let mut min = u64::MAX;
         for owner in self.hints.known_owners() {
             let found = self.read_hint(&hint_key(owner, &place.stored))?;

@@ -85,12 +85,14 @@ impl Hint {
         }
         let (revision, rest) = rest.split_at_checked(16)?;
         let (since, rest) = rest.split_first_chunk()?;
-        let (owed, since) = (flags & OWED != 0, Wall(u64::from_be_bytes(*since)));
+        let owed = flags & OWED != 0;
+        let since = Wall(u64::from_be_bytes(*since));
         let kept = match *kind {
             BY_VALUE => {
                 let (epoch, rest) = rest.split_first_chunk()?;
                 let (tenure, record) = rest.split_first_chunk()?;
-                let (epoch, tenure) = (u64::from_be_bytes(*epoch), u64::from_be_bytes(*tenure));
+                let epoch = u64::from_be_bytes(*epoch);
+                let tenure = u64::from_be_bytes(*tenure);
                 Some(HintedObject { epoch, tenure, record: value.slice_ref(record) })
             }
             _ if rest.is_empty() => None,
@@ -118,7 +120,8 @@ impl Hint {
             (Some(older), Some(newer)) => Some(HintedObject { epoch: older.epoch.min(newer.epoch), ..newer }),
             (older, newer) => newer.or(older),
         };
-        let (owed, refers) = (self.owed || later.owed, self.refers || later.refers);
+        let owed = self.owed || later.owed;
+        let refers = self.refers || later.refers;
         Self { owed, revision, since: self.since.min(later.since), kept, refers }
     }
 }
@@ -169,7 +172,8 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let golden: Vec<u8> = [&[1, 1, 1][..], &[0xAB; 16], &[0, 0, 1, 0x8C, 0, 0, 0, 7]].concat();
-        let (revision, since) = (Digest([0xAB; 16]), Wall(0x018C_0000_0007));
+        let revision = Digest([0xAB; 16]);
+        let since = Wall(0x018C_0000_0007);
         let hint = Hint { owed: true, revision, since, kept: None, refers: true };
         assert_eq!(hint.encode(), golden);
         assert_eq!(Hint::decode(&golden.clone().into()).as_ref(), Some(&hint));
@@ -204,7 +208,8 @@ mod tests {
 
     #[test]
     fn merge_keeps_oldest_time_and_never_repeats_a_revision() {
-        let (one, other) = (hint(1, 500), hint(2, 300));
+        let one = hint(1, 500);
+        let other = hint(2, 300);
         let both = one.clone().merged(other.clone());
         assert_eq!(both.since, Wall(300));
         assert!(both.revision != one.revision && both.revision != other.revision);

@@ -40,7 +40,8 @@ impl<'a> HintScan<'a> {
     /// Scans the hints for `target`, starting after storage key `after`.
     pub(super) fn for_target(storage: &'a dyn Storage, partitions: u32, target: StoreId, after: &[u8]) -> Self {
         let scan = Box::new(std::iter::empty());
-        let (to, last) = (target.bits().checked_add(1), hint_key(target, after));
+        let to = target.bits().checked_add(1);
+        let last = hint_key(target, after);
         let mut walk = Self { storage, partitions, to, scan, last, tries: 0 };
         // Excluding the start is safe even if `after` is empty: a bare store ID is not a hint key.
         walk.scan = walk.scan_from(Excluded(&walk.last));
@@ -62,7 +63,8 @@ impl<'a> HintScan<'a> {
         let (last, within) = parse_hint_prefix(&self.last);
         let end = self.to.unwrap_or(u128::MAX);
         // Invariant: a scan from `fails` fails, and one from `reads` succeeds.
-        let (mut fails, mut reads) = (last, end);
+        let mut fails = last;
+        let mut reads = end;
         if self.is_unreadable_at(end, 0) {
             fails = end;
         }
@@ -70,7 +72,8 @@ impl<'a> HintScan<'a> {
             let middle = fails + (reads - fails) / 2;
             if self.is_unreadable_at(middle, 0) { fails = middle } else { reads = middle }
         }
-        let (mut low, mut high) = (if fails == last { within } else { 0 }, self.partitions);
+        let mut low = if fails == last { within } else { 0 };
+        let mut high = self.partitions;
         while high.saturating_sub(low) > 1 {
             let middle = low + (high - low) / 2;
             if self.is_unreadable_at(fails, middle) { low = middle } else { high = middle }
@@ -86,7 +89,8 @@ impl Iterator for HintScan<'_> {
         loop {
             match self.scan.next()? {
                 Ok((key, value)) => {
-                    (self.last, self.tries) = (key.clone(), 0);
+                    self.last = key.clone();
+                    self.tries = 0;
                     return Some(Ok((key, value)));
                 }
                 Err(_) if self.tries < TRIES => {

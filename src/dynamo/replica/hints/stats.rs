@@ -99,7 +99,9 @@ impl HintStats {
                 state.marked.insert(PartitionId(u32::from_be_bytes(*partition)), 0);
             }
         }
-        let (mut unreadable, mut gaps, mut doubtful) = (BTreeMap::<StoreId, u64>::new(), 0, BTreeSet::new());
+        let mut unreadable = BTreeMap::<StoreId, u64>::new();
+        let mut gaps = 0;
+        let mut doubtful = BTreeSet::new();
         for entry in HintScan::all_hints(storage, partitions) {
             let read = entry.map(|(key, value)| (target_of(&key), Hint::decode(&value)));
             match read {
@@ -126,8 +128,10 @@ impl HintStats {
              acknowledged writes"
             );
         }
-        let (state, changes) = (Mutex::new(state), watch::channel(0).0);
-        let (max_bytes, largest) = (max_bytes.into(), largest.into());
+        let state = Mutex::new(state);
+        let changes = watch::channel(0).0;
+        let max_bytes = max_bytes.into();
+        let largest = largest.into();
         let stats =
             Self { state, max_bytes, largest, unreadable, gaps, unreadable_partitions: doubtful.clone(), changes };
         doubtful.retain(|partition| stats.mark(*partition));

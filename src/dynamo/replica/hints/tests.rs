@@ -20,7 +20,8 @@ impl TestReplica {
     }
 
     async fn all_hints(&self, target: StoreId) -> Vec<(Bytes, Hint)> {
-        let (mut all, mut after) = (Vec::new(), Bytes::new());
+        let mut all = Vec::new();
+        let mut after = Bytes::new();
         loop {
             let page = self.replica.hints_of(target, after, 2).await.unwrap();
             all.extend(page.entries);
@@ -179,7 +180,8 @@ async fn reference_hint_forces_no_flush_and_never_precedes_its_object() {
 impl TestReplica {
     fn hint_request(&self, key: &str, owner: StoreId, record: &Bytes) -> ValueHintRequest {
         let rules = MergeRules::default();
-        let (sealed, since) = (Epoch::FIRST, None);
+        let sealed = Epoch::FIRST;
+        let since = None;
         ValueHintRequest {
             place: place(key),
             owner,
@@ -322,8 +324,10 @@ async fn fallback_actor_is_unique_to_hint_record_and_process_run() {
     let [one, other] = ["five", "six"].map(|value| {
         node.replica.submit_write(ClientWriteRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap()
     });
-    let (mut one, mut other) = (one, other);
-    let (one, other) = (one.versioned().await.unwrap(), other.versioned().await.unwrap());
+    let mut one = one;
+    let mut other = other;
+    let one = one.versioned().await.unwrap();
+    let other = other.versioned().await.unwrap();
     assert_eq!(one.dot.actor, other.dot.actor);
     assert!(other.object.context().covers(one.dot));
 }
@@ -334,7 +338,8 @@ async fn with_unreadable(disk: &MemoryDisk) -> (TestReplica, [String; 3]) {
     let node = start_with_large_hint_limit(disk);
     let mut keys: Vec<String> = (0..20).map(|at| format!("k{at}")).collect();
     keys.sort_by_key(|key| place(key).stored);
-    let (bad, good) = (keys[0].clone(), keys[19].clone());
+    let bad = keys[0].clone();
+    let good = keys[19].clone();
     let newer = keys.into_iter().find(|key| place(key).partition == place(&good).partition && *key != good).unwrap();
     assert!(place(&bad).partition < place(&good).partition);
     for key in [&bad, &good] {
@@ -365,7 +370,8 @@ async fn unreadable_hint_is_never_overwritten() {
             node.replica.read_value_hints(place(key), MergeRules::default()).await,
             Err(ReplicaError::HintUnreadable)
         );
-        let (stored, reason) = (place(key).stored, HintEnd::Dropped(HintDropReason::Purged));
+        let stored = place(key).stored;
+        let reason = HintEnd::Dropped(HintDropReason::Purged);
         assert_eq!(
             node.replica.remove_hint(A, stored, Digest([0; 16]), reason).await,
             Err(ReplicaError::HintUnreadable)
@@ -428,7 +434,8 @@ async fn unreadable_hints_at_startup_are_counted_and_do_not_hide_others() {
 async fn redirected_hint_keeps_its_creation_time() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
-    let (long_ago, stats) = (Wall(7_000), node.replica.hints());
+    let long_ago = Wall(7_000);
+    let stats = node.replica.hints();
     let written = node.put("k", "v").await.digest;
     node.replica.store_reference_hints(place("k"), written, vec![A]).await.unwrap();
     assert_eq!(stats.count_created_until(A, long_ago), 0);

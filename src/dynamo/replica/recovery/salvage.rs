@@ -61,7 +61,8 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
 }
 
 fn copy_objects(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Result<SalvageCounts, StorageError> {
-    let (classes, mut counts) = (load_classes(to)?, SalvageCounts::default());
+    let classes = load_classes(to)?;
+    let mut counts = SalvageCounts::default();
     let mut copy = |batch| to.commit(batch, Durability::Os).map(|_| counts.objects += 1);
     let mut malformed = 0;
     let record_gaps = scan_readable(from, Keyspace::Objects, |stored, record| {
@@ -88,8 +89,10 @@ fn copy_objects(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Result<Salv
 
 /// Builds the batch that stores and indexes a record. Returns `None` if the key or record is malformed.
 fn object_batch(stored: Bytes, record: Bytes, grid: Grid, classes: &BTreeMap<Bytes, u16>) -> Option<Batch> {
-    let ((id, generation), object) = (name_of(&stored)?, decode_object(record.clone()).ok()?);
-    let (place, digest) = (Place::of(grid, &id, generation), digest_of_record(&record));
+    let (id, generation) = name_of(&stored)?;
+    let object = decode_object(record.clone()).ok()?;
+    let place = Place::of(grid, &id, generation);
+    let digest = digest_of_record(&record);
     let class = classes.get(&bucket_prefix_of(&stored)).copied().unwrap_or(0);
     let leaf = leaf_key(place.partition, class, hour_of(object.horizon()), place.leaf);
     let mut batch = Batch::new();
@@ -106,7 +109,9 @@ fn scan_readable(
     mut visit: impl FnMut(Bytes, Bytes) -> Result<(), StorageError>,
 ) -> Result<u64, StorageError> {
     let scan = |from: Bound<&[u8]>| storage.scan(keyspace, from, Unbounded);
-    let (mut entries, mut position, mut skipped) = (scan(Unbounded), Bytes::new(), 0);
+    let mut entries = scan(Unbounded);
+    let mut position = Bytes::new();
+    let mut skipped = 0;
     while let Some(entry) = entries.next() {
         if let Ok((key, value)) = entry {
             position = key.clone();
@@ -126,10 +131,12 @@ fn scan_readable(
 fn keys_beyond(key: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
     let padded = [key, &[0; size_of::<PartitionId>()]].concat();
     (0..padded.len() * 8).rev().map_while(move |bit| {
-        let (mut next, mut carry) = (padded[..=bit / 8].to_vec(), 0x80_u8 >> (bit % 8));
+        let mut next = padded[..=bit / 8].to_vec();
+        let mut carry = 0x80_u8 >> (bit % 8);
         for byte in next.iter_mut().rev() {
             let (sum, overflowed) = byte.overflowing_add(carry);
-            (*byte, carry) = (sum, u8::from(overflowed));
+            *byte = sum;
+            carry = u8::from(overflowed);
         }
         (carry == 0).then_some(next)
     })

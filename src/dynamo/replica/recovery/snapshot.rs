@@ -103,7 +103,8 @@ impl Replica {
 
     /// Returns whether a new transaction must wait for a snapshot.
     pub(crate) fn must_transaction_wait(&self) -> bool {
-        let (snapshotting, now) = (&self.inner.snapshotting, self.inner.clock.now());
+        let snapshotting = &self.inner.snapshotting;
+        let now = self.inner.clock.now();
         let is_paused = self.snapshot_part(|part| {
             let Some(round) = part.round().filter(|_| part.pauses_transactions()) else { return false };
             let mut first_wait = snapshotting.first_wait.lock();

@@ -15,7 +15,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Digest, Mono, Stamp, StoreId, Wall};
+use crate::protocol::types::{Digest, Mono, Stamp, StoreId, Wall, invariant};
 
 /// A client write that this node is to assign a version (dot) and store.
 #[derive(Clone, Debug)]
@@ -192,14 +192,16 @@ impl Shard {
         let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
         if let Some(command) = Command::of(&write.payload) {
             let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
-            let (stamp, idempotency_window) = (reading.max(minter.floor.next()), rules.idempotency_window + self.drift);
+            let stamp = reading.max(minter.floor.next());
+            let idempotency_window = rules.idempotency_window + self.drift;
             let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt };
             return self.apply_update(local, request, &command, writer);
         }
         // Expired values are invisible to readers, so do not keep them as siblings.
         let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
         let base = shed.as_ref().unwrap_or(local);
-        let (mut write, mut floor) = (write.clone(), minter.floor.max(above));
+        let mut write = write.clone();
+        let mut floor = minter.floor.max(above);
         if let causality::Supersedes::Covered(context) = &mut write.supersedes {
             // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on
             // nodes that dropped them, not on those that imported the GC state.
@@ -217,6 +219,8 @@ impl Shard {
         }
         // An old context may contain entries that have since been pruned.
         let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
+        invariant!("I-MINT", minted.dot.stamp > minter.floor);
+        invariant!("I-CONVERGE", object.is_canonical());
         let siblings = object.siblings().len();
         if siblings > *max_siblings && siblings > local.siblings().len() {
             return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() }.into());

@@ -163,7 +163,8 @@ impl Replica {
         deadline: Mono,
     ) -> Result<Listing, ReplicaError> {
         let mut listing = Listing::default();
-        let (mut merge, mut streams) = (Merge::<LocalListEntry>::default(), Vec::with_capacity(partitions.len()));
+        let mut merge = Merge::<LocalListEntry>::default();
+        let mut streams = Vec::with_capacity(partitions.len());
         for &partition in partitions {
             match self.cannot_list(partition, wanted) {
                 Some(fault) => listing.unable.push((partition, fault)),
@@ -214,7 +215,7 @@ impl Replica {
                     let requested = wants.into_iter().map(chunk_request).collect();
                     let mut query = wanted.clone();
                     query.query.records &= loaded_bytes < wanted.bytes && self.inner.clock.now() < defer_records_at;
-                    for (at, read) in self.read_list_chunks(requested, &query, (piece, end.as_ref())).await? {
+                    for (at, read) in self.read_list_chunks(requested, &query, piece, end.as_ref()).await? {
                         match read {
                             Ok((keys, whole)) => {
                                 loaded_bytes += keys.iter().map(|(_, listed)| listed.record_bytes()).sum::<usize>();
@@ -271,7 +272,8 @@ impl Replica {
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
         wanted: &RangeQuery,
-        (max, end): (usize, Option<&Bytes>),
+        max: usize,
+        end: Option<&Bytes>,
     ) -> Result<ListChunks, ReplicaError> {
         let threads = self.inner.queues.len();
         let mut by_thread: BTreeMap<usize, Vec<(usize, PartitionId, Bytes)>> = BTreeMap::new();
@@ -281,9 +283,10 @@ impl Replica {
         let mut answers = Vec::with_capacity(by_thread.len());
         for group in by_thread.into_values() {
             let (answer, answered) = oneshot::channel();
-            let (partition, wanted, end) = (group[0].1, wanted.clone(), end.cloned());
-            let job =
-                move |shard: &Shard| drop(answer.send(shard.read_list_chunks(group, &wanted, (max, end.as_ref()))));
+            let partition = group[0].1;
+            let wanted = wanted.clone();
+            let end = end.cloned();
+            let job = move |shard: &Shard| drop(answer.send(shard.read_list_chunks(group, &wanted, max, end.as_ref())));
             self.send(partition, Op::Run(Box::new(job)))?;
             answers.push(answered);
         }
@@ -328,12 +331,13 @@ impl Shard {
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
         wanted: &RangeQuery,
-        limits: (usize, Option<&Bytes>),
+        max: usize,
+        last_key: Option<&Bytes>,
     ) -> ListChunks {
         let mut budget = JobBudget::start(&*self.env.clock);
         let mut pieces = Vec::with_capacity(requested.len());
         for (at, partition, after) in requested {
-            pieces.push((at, self.read_list_chunk(partition, &after, wanted, limits, &mut budget)));
+            pieces.push((at, self.read_list_chunk(partition, &after, wanted, max, last_key, &mut budget)));
             if budget.is_spent() {
                 break;
             }
@@ -347,24 +351,28 @@ impl Shard {
         partition: PartitionId,
         behind: &Bytes,
         wanted: &RangeQuery,
-        (max, last_key): (usize, Option<&Bytes>),
+        max: usize,
+        last_key: Option<&Bytes>,
         budget: &mut JobBudget<'_>,
     ) -> Result<ListChunk, ReplicaError> {
         let prefix = query_prefix(partition, wanted);
         let head = prefix.len() - wanted.prefix.len();
         let (from, to) = wanted.stored_bounds(&prefix, behind);
-        let (from, to) = (Included(&from[..]), to.as_deref().map_or(Unbounded, Excluded));
-        let entries = match wanted.range.reverse {
-            false => self.storage.scan(Keyspace::Index, from, to),
-            true => self.storage.scan_reverse(Keyspace::Index, from, to),
+        let from = Included(&from[..]);
+        let to = to.as_deref().map_or(Unbounded, Excluded);
+        let entries = if wanted.range.reverse {
+            self.storage.scan_reverse(Keyspace::Index, from, to)
+        } else {
+            self.storage.scan(Keyspace::Index, from, to)
         };
         let scans_records = wanted.records && max >= MIN_SCANNED_RECORDS;
         let mut records = RecordScan(scans_records.then(|| self.storage.scan_records(from, to, wanted.range.reverse)));
         let mut dead = 0;
-        let (mut keys, mut passed) = (Vec::with_capacity(max.min(SCANNED)), Vec::new());
+        let mut keys = Vec::with_capacity(max.min(SCANNED));
+        let mut passed = Vec::new();
         let remember = |passed: &[Bytes], is_complete| {
             if wanted.range.is_plain() {
-                self.next_keys.record((partition, prefix.clone()), (wanted, behind), passed, is_complete);
+                self.next_keys.record(partition, prefix.clone(), wanted, behind, passed, is_complete);
             }
         };
         // Charge for the seek.

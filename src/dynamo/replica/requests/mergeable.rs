@@ -56,7 +56,8 @@ impl Shard {
             }
             self.metrics.replica.minted.inc();
         }
-        let (digest, epoch) = (digest_of_record(&record), self.epoch(request.place.partition));
+        let digest = digest_of_record(&record);
+        let epoch = self.epoch(request.place.partition);
         Ok(VersionedWrite { object, record, digest, dot, replayed, epoch })
     }
 }

@@ -107,9 +107,10 @@ impl Replica {
             return Some((None, None));
         };
         let gc_states = &self.inner.gc_states;
-        Some(match gc_states.filters_dots(place.partition) {
-            true => (gc_states.filter_outgoing(place.partition, &place.stored, record), None),
-            false => (Some(record), digest),
+        Some(if gc_states.filters_dots(place.partition) {
+            (gc_states.filter_outgoing(place.partition, &place.stored, record), None)
+        } else {
+            (Some(record), digest)
         })
     }
 

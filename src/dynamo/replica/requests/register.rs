@@ -44,7 +44,8 @@ impl Replica {
     {
         self.inject_overload()?;
         let span = self.commit_span(request.flush);
-        let ((early, added), (done, committed)) = (oneshot::channel(), oneshot::channel());
+        let (early, added) = oneshot::channel();
+        let (done, committed) = oneshot::channel();
         self.send(request.place.partition, Op::AddToRegister { request: Box::new(request), phase, early, done })?;
         let added = added.await.unwrap_or(Err(ReplicaError::Stopping))?;
         let committed = async move {
@@ -59,13 +60,14 @@ impl Replica {
         self.inject_overload()?;
         let partition = request.place.partition;
         // An unsynced replica may have forgotten promises. It can become unsynced during the merge, too.
-        let check_synced = || match self.can_serve_partition(partition) {
-            false if !self.inner.buggify.breaks(bugs::UNSYNCED_OWNER_VOTES) => Err(ReplicaError::Syncing),
-            _ => Ok(()),
+        let check_synced = || {
+            let may_vote = self.can_serve_partition(partition) || self.inner.buggify.breaks(bugs::UNSYNCED_OWNER_VOTES);
+            if may_vote { Ok(()) } else { Err(ReplicaError::Syncing) }
         };
         check_synced()?;
         let _span = self.commit_span(request.flush);
-        let ((vote, voted), (answer, committed)) = (oneshot::channel(), oneshot::channel());
+        let (vote, voted) = oneshot::channel();
+        let (answer, committed) = oneshot::channel();
         self.send(partition, Op::Vote { request: Box::new(request), dot, vote, answer })?;
         committed.await.unwrap_or(Err(ReplicaError::Stopping))?;
         check_synced()?;
@@ -136,9 +138,10 @@ impl Shard {
         let highest = object.highest();
         let is_granted =
             highest.is_some_and(|sibling| sibling.dot == dot) || self.env.buggify.breaks(bugs::VOTE_IGNORES_RANK);
-        Ok(match is_granted {
-            true => Vote::Granted(highest.is_some_and(Sibling::is_promise).then(|| object.clone())),
-            false => Vote::Outranked(object.greatest_stamp().unwrap_or_default()),
+        Ok(if is_granted {
+            Vote::Granted(highest.is_some_and(Sibling::is_promise).then(|| object.clone()))
+        } else {
+            Vote::Outranked(object.greatest_stamp().unwrap_or_default())
         })
     }
 }

@@ -245,9 +245,10 @@ impl Changes<'_> {
         let Some(SizeChange { partition, row, sum }) = self.size.take() else { return };
         let tally = || self.shard.census.tally(partition);
         let prefix = &row[Table::PREFIX_LEN..];
-        let unloaded = match tally().is_some_and(|tally| tally.sizes.must_load(prefix)) {
-            true => self.shard.storage.get(Keyspace::Merkle, &row).ok().map(|sum| sum.as_ref().map_or(0, decode_sum)),
-            false => Some(0),
+        let unloaded = if tally().is_some_and(|tally| tally.sizes.must_load(prefix)) {
+            self.shard.storage.get(Keyspace::Merkle, &row).ok().map(|sum| sum.as_ref().map_or(0, decode_sum))
+        } else {
+            Some(0)
         };
         let is_zero = unloaded.and_then(|unloaded| Some(tally()?.sizes.add(prefix, unloaded.wrapping_add(sum))));
         if is_zero == Some(true) {

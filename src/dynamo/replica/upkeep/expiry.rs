@@ -246,7 +246,8 @@ mod tests {
     async fn unexpired_record_survives_a_stale_index_entry() {
         let node = start_replica(&disk());
         let keys = keys_in_one_partition(2);
-        let (stays, removed) = (&keys[0], &keys[1]);
+        let stays = &keys[0];
+        let removed = &keys[1];
         put_expired(&node, stays, "old").await;
         put_expired(&node, removed, "old").await;
         lose_index_and_leaf(&node, stays, "new").await;
@@ -261,7 +262,8 @@ mod tests {
     #[tokio::test]
     async fn large_records_are_read_a_few_megabytes_at_a_time() {
         let node = start_replica(&disk());
-        let (keys, value) = (keys_in_one_partition(6), "v".repeat(1 << 20));
+        let keys = keys_in_one_partition(6);
+        let value = "v".repeat(1 << 20);
         for key in &keys {
             put_expired(&node, key, &value).await;
         }

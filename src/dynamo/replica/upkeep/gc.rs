@@ -106,7 +106,8 @@ impl GcStates {
             })?),
         };
         let none = (0..partitions).map(|_| AtomicBool::new(false)).collect();
-        let (any, since) = (AtomicBool::new(!books.is_empty()), AtomicU64::new(since));
+        let any = AtomicBool::new(!books.is_empty());
+        let since = AtomicU64::new(since);
         let brief = (0..partitions).map(|_| GcSummary::default()).collect();
         let this = Self {
             any,
@@ -676,7 +677,8 @@ impl Shard {
         let mut gc_state = (*before).clone();
         let Ok(listed) = gc_state.drop_round(id) else { return Ok(Err(NoSuchRound)) };
         let (mut loaded, mut floor): (BTreeMap<Bytes, Loaded>, Stamp) = Default::default();
-        let (mut dropped, mut retired) = (0, 0);
+        let mut dropped = 0;
+        let mut retired = 0;
         for (stored, dots) in listed {
             let Some((name, generation)) = name_of(stored) else { continue };
             let place = Place::of(self.grid(), &name, generation);
@@ -687,9 +689,10 @@ impl Shard {
             if left.is_empty() {
                 floor = floor.max(entry.object.greatest_stamp().unwrap_or_default());
             }
-            match left.siblings().len() < entry.object.siblings().len() {
-                true => dropped += 1,
-                false => retired += (entry.object.context().len() - left.context().len()) as u64,
+            if left.siblings().len() < entry.object.siblings().len() {
+                dropped += 1;
+            } else {
+                retired += (entry.object.context().len() - left.context().len()) as u64;
             }
             let class = self.classes.of(&bucket_prefix_of(stored));
             self.charge_space(entry.put(left, &place, class));

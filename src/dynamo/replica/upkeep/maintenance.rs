@@ -19,7 +19,8 @@ impl Replica {
         &self,
         job: impl FnOnce(&dyn Maintenance) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
-        let (storage, (answer, answered)) = (Arc::clone(&self.inner.storage), oneshot::channel());
+        let storage = Arc::clone(&self.inner.storage);
+        let (answer, answered) = oneshot::channel();
         self.spawn_unless_stopped(move || drop(answer.send(storage.maintenance().map(job))))?;
         answered.await.ok().flatten().unwrap_or_else(|| Err(StorageError::Io("the store is closed".into())))
     }

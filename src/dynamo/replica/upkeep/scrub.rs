@@ -210,7 +210,9 @@ impl Shard {
                 .mark_unsynced(&*self.storage, &[partition], Batch::new())
                 .map_err(|failed| self.commit_failed(&failed))?;
         }
-        let (mut batch, mut alone, mut doubtful) = (Batch::new(), 0, BTreeSet::new());
+        let mut batch = Batch::new();
+        let mut alone = 0;
+        let mut doubtful = BTreeSet::new();
         let mut isolated = false;
         for (stored, entry) in listed.entries {
             let Some((id, generation)) = name_of(&stored) else { continue };
@@ -282,7 +284,9 @@ impl Shard {
 
     /// Reads a chunk's records up to the first error. Shortens the chunk if a size limit is reached.
     fn read_scrub_records(&self, span: &Span, done: &mut Scrubbed) -> BTreeMap<Bytes, Bytes> {
-        let (mut records, mut bytes, mut cut) = (BTreeMap::new(), 0, None);
+        let mut records = BTreeMap::new();
+        let mut bytes = 0;
+        let mut cut = None;
         for entry in span.through(done.next.as_ref()).scan(&*self.storage, Keyspace::Objects) {
             // The caller reads the remaining records individually.
             let Ok((stored, record)) = entry else { break };

@@ -97,7 +97,8 @@ impl Origins {
             Err(_) if fetch.slot.is_none() => FetchError::Busy(timeout),
             Err(_) => FetchError::Timeout(timeout),
         };
-        let (withdraws, cause) = (fetch.is_replaced || error.is_answer(), format!("{}: {error}", address(&fetch.url)));
+        let withdraws = fetch.is_replaced || error.is_answer();
+        let cause = format!("{}: {error}", address(&fetch.url));
         let error = match error {
             FetchError::QueueFull => Error::refused(ErrorCode::Overloaded, format!("origin {cause}")),
             _ => Error::origin_failure(cause),
@@ -132,7 +133,8 @@ impl Fetch<'_> {
             let conditions = self.conditions();
             let revalidated = self.request.previous.filter(|_| !conditions.is_empty());
             let (mut response, timing) = self.send(conditions).await?;
-            let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+            let status = response.status();
+            let headers = std::mem::take(response.headers_mut());
             let rules = |stored| Freshness::new(status, &headers, stored, timing);
             let nothing = Validators::default();
             match (status.as_u16(), revalidated) {
@@ -160,7 +162,8 @@ impl Fetch<'_> {
     }
 
     fn mark_replaced(&mut self) {
-        (self.is_replaced, self.stored) = (true, Validators::default());
+        self.is_replaced = true;
+        self.stored = Validators::default();
     }
 
     /// Returns the headers that make the request conditional, if the stored validators came from the current URL.

@@ -26,7 +26,8 @@ pub(super) fn encode(text: &str) -> Option<HeaderValue> {
 
 /// Splits a line at `separators` outside quoted strings. If a string is not closed, quotes have no effect.
 fn split<'a>(line: &'a str, separators: &[char]) -> Vec<&'a str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = |char| {
         match char {
             _ if is_escaped => is_escaped = false,

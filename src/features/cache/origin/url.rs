@@ -38,7 +38,8 @@ fn check_template(template: &str, allowed: &[String]) -> Result<(), UrlError> {
     if template.len() > MAX_TEMPLATE_BYTES {
         return Err(UrlError::TooLong);
     }
-    let (one, other) = (expand(template, b"a")?, expand(template, b"b")?);
+    let one = expand(template, b"a")?;
+    let other = expand(template, b"b")?;
     let is_printable = template.bytes().all(|byte| byte.is_ascii_graphic());
     if one == other || one.origin() != other.origin() || one.fragment().is_some() || !is_printable {
         return Err(UrlError::Template);

@@ -17,14 +17,16 @@ fn member(number: u128) -> Member {
 }
 
 fn initial_history(numbers: std::ops::Range<u128>) -> Chain {
-    let (grid, settings) = (Grid::new(4).unwrap(), BucketSettings::default());
+    let grid = Grid::new(4).unwrap();
+    let settings = BucketSettings::default();
     Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, numbers.map(member).collect()).unwrap())
 }
 
 #[test]
 fn tracks_layout_outcomes_and_wait_start_times() {
-    let (mut layout_admin, mut trackers, mut chain) =
-        (LayoutAdminState::default(), Trackers::default(), initial_history(1..4));
+    let mut layout_admin = LayoutAdminState::default();
+    let mut trackers = Trackers::default();
+    let mut chain = initial_history(1..4);
     let me = StoreId::from_bits(101);
     let observe = |layout_admin: &mut LayoutAdminState, chain: &Chain, trackers: &Trackers, at: u64| {
         layout_admin.observe(ChainView { chain, trackers, me }, Mono(at), Wall(at));

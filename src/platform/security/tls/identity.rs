@@ -92,15 +92,18 @@ impl Identity {
     ) -> Result<Self, TlsError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let verifier = verifier.build().map_err(|_| TlsError::UnknownCa)?;
-        let (leaf, intermediates) = (key.end_entity_cert()?, &key.cert[1..]);
-        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, provider().signature_verification_algorithms);
+        let leaf = key.end_entity_cert()?;
+        let intermediates = &key.cert[1..];
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let algorithms = provider().signature_verification_algorithms;
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms.all)?;
         if let Some(address) = peer_address {
             verify_server_name(&parsed, &peer_name.clone().map_or_else(|| server_name(address), Ok)?)?;
             verifier.verify_client_cert(leaf, intermediates, UnixTime::now())?;
         }
 
-        let (chain, key) = (key.cert.clone(), Arc::new(SingleCertAndKey::from(key)));
+        let chain = key.cert.clone();
+        let key = Arc::new(SingleCertAndKey::from(key));
         let mut https = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
@@ -115,7 +118,8 @@ impl Identity {
             .with_root_certificates(roots)
             .with_client_cert_resolver(key);
         // A resumed session would skip the check of the peer's certificate.
-        (inbound.send_tls13_tickets, outbound.resumption) = (0, Resumption::disabled());
+        inbound.send_tls13_tickets = 0;
+        outbound.resumption = Resumption::disabled();
         Ok(Self {
             client_acceptor: Arc::new(https).into(),
             peer_acceptor: Arc::new(inbound).into(),
@@ -139,7 +143,8 @@ impl Identity {
 
 /// Checks that nodes which trust `ca` would accept a certificate that it signed, from a server and from a client.
 pub(crate) fn verify_issued(certificate: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> Result<(), TlsError> {
-    let (mut roots, algorithms) = (RootCertStore::empty(), provider().signature_verification_algorithms);
+    let mut roots = RootCertStore::empty();
+    let algorithms = provider().signature_verification_algorithms;
     roots.add(ca.clone())?;
     let parsed = ParsedCertificate::try_from(certificate)?;
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], UnixTime::now(), algorithms.all)?;

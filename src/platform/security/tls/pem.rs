@@ -41,7 +41,8 @@ pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileErr
 
 /// Returns the certificates in a CA file, and a trust store made of them.
 pub(super) fn authorities(path: &Path) -> Result<(Vec<CertificateDer<'static>>, RootCertStore), FileError> {
-    let (all, mut roots) = (certificates(path)?, RootCertStore::empty());
+    let all = certificates(path)?;
+    let mut roots = RootCertStore::empty();
     all.iter().try_for_each(|der| roots.add(der.clone())).map_err(|error| FileError::new(path, error))?;
     Ok((all, roots))
 }

@@ -115,7 +115,8 @@ impl<'a> MemoryScan<'a> {
                 }
                 (Some(_), None) => entry(&state.live, self.keyspace, now.next()),
                 (live, Some((changed, value))) => {
-                    let (changed, value) = (*changed, *value);
+                    let changed = *changed;
+                    let value = *value;
                     if live.is_some_and(|(key, _)| *key == changed) {
                         now.next();
                     }

@@ -44,7 +44,8 @@ mod tests {
 
     /// Makes 1,600 reads that all hit or all miss, and returns how many searched and how many could fill the cache.
     fn searches_and_fills(policy: &CachePolicy, hits: bool) -> (u32, u32) {
-        let (mut searches, mut fills) = (0, 0);
+        let mut searches = 0;
+        let mut fills = 0;
         for _ in 0..1600 {
             policy.search(|| {
                 searches += 1;

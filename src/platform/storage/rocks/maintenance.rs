@@ -244,7 +244,8 @@ mod tests {
 
     #[test]
     fn last_level_of_a_large_store_does_not_count_as_overlapping() {
-        let (dir, entropy) = (tempfile::tempdir().unwrap(), Entropy::seeded(1));
+        let dir = tempfile::tempdir().unwrap();
+        let entropy = Entropy::seeded(1);
         let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
         // Scaled down, so that 8 MiB is a large store.
         let objects = store.family(Keyspace::Objects).unwrap();
@@ -261,7 +262,8 @@ mod tests {
 
     #[test]
     fn successive_snapshots_share_files_even_without_a_disk_reserve() {
-        let (dir, entropy) = (tempfile::tempdir().unwrap(), Entropy::seeded(1));
+        let dir = tempfile::tempdir().unwrap();
+        let entropy = Entropy::seeded(1);
         let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
         for (number, values) in [256, 1, 1, 1, 1].into_iter().enumerate() {
             write(&store, &entropy, values);

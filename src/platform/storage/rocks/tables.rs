@@ -52,7 +52,8 @@ fn check_files(db: &DB, directory: &Path, files: Vec<LiveFile>) -> Result<(), St
 }
 
 fn describe_damage(directory: &Path, file: &LiveFile) -> Result<Option<String>, StorageError> {
-    let (name, expected) = (file.name.trim_start_matches('/'), file.size as u64);
+    let name = file.name.trim_start_matches('/');
+    let expected = file.size as u64;
     let path = directory.join(name);
     match fs::metadata(&path).map(|found| found.len()) {
         Ok(size) => Ok((size != expected).then(|| format!("table file {name} has {size} bytes instead of {expected}"))),

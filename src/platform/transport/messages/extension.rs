@@ -37,7 +37,7 @@ pub(crate) mod forwarded_writes {
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {
     let bucket = [RESERVED_PREFIX, M::NAME].concat();
     let target = Target { bucket, generation: 0, key: message.encode_to_vec().into() };
-    RequestBody::ReadKept(Read { target, have: None, to_mend: false })
+    Read::new(target, None).of_hints()
 }
 
 /// Returns the name and encoded message of an extension, or `None` for any other request.

@@ -24,7 +24,8 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn an_exchange_over_the_wire_makes_two_views_equal() {
-    let (mut a, mut b) = (view(1, &[("name", "a"), ("zone", "x")]), view(2, &[("name", "b")]));
+    let mut a = view(1, &[("name", "a"), ("zone", "x")]);
+    let mut b = view(2, &[("name", "b")]);
     assert!(b.remove(NodeId::from_bits(9)));
     let round_trip_request = |body: Gossip| {
         let Ok(Request { ask: Some(RequestBody::Gossip(read)), .. }) =
@@ -85,8 +86,10 @@ fn golden_bytes() {
         removed: vec![NodeId::from_bits(9)],
     };
     let push = membership::Push { delta: delta.clone(), wants: vec![known], removed: 6 };
-    let (one, two) = ("00000000000000000000000000000001", "00000000000000000000000000000002");
-    let (six, nine) = ("00000000000000000000000000000006", "00000000000000000000000000000009");
+    let one = "00000000000000000000000000000001";
+    let two = "00000000000000000000000000000002";
+    let six = "00000000000000000000000000000006";
+    let nine = "00000000000000000000000000000009";
     let known = format!("0a10{one}1003190807060504030201");
     let node = format!("{known}200428dc0b320b0a047a6f6e651201611805");
     let wire = format!("0a2f{node}1210{nine}");

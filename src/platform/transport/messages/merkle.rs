@@ -125,7 +125,8 @@ impl ColumnWriter {
     }
 
     fn partitions(partitions: impl IntoIterator<Item = PartitionId>) -> Bytes {
-        let (mut column, mut last) = (Self::default(), 0);
+        let mut column = Self::default();
+        let mut last = 0;
         for PartitionId(partition) in partitions {
             column.number(u64::from(partition.wrapping_sub(last)));
             last = partition;
@@ -163,7 +164,9 @@ impl ColumnReader {
     }
 
     fn partitions(column: &Bytes, max: usize) -> Option<Vec<PartitionId>> {
-        let (mut column, mut partitions, mut last) = (Self(column.clone()), Vec::new(), 0u32);
+        let mut column = Self(column.clone());
+        let mut partitions = Vec::new();
+        let mut last = 0u32;
         while !column.0.is_empty() {
             last = last.wrapping_add(u32::try_from(column.number()?).ok()?);
             partitions.push(PartitionId(last));
@@ -254,8 +257,10 @@ impl RootsCompared {
 impl From<&MerkleRequest> for Descend {
     fn from(request: &MerkleRequest) -> Self {
         let width = request.terms.width;
-        let (mut counts, mut nodes, mut keys, mut fingerprints) =
-            (ColumnWriter::default(), ColumnWriter::default(), ColumnWriter::default(), ColumnWriter::default());
+        let mut counts = ColumnWriter::default();
+        let mut nodes = ColumnWriter::default();
+        let mut keys = ColumnWriter::default();
+        let mut fingerprints = ColumnWriter::default();
         for (_, questions) in &request.parts {
             counts.number(questions.len() as u64);
             for question in questions {
@@ -293,8 +298,10 @@ impl Descend {
         let terms = self.terms.read()?;
         let width = terms.width;
         let reading = |column: &Bytes| ColumnReader(column.clone());
-        let (mut counts, mut nodes) = (reading(&self.counts), reading(&self.nodes));
-        let (mut keys, mut fingerprints) = (reading(&self.keys), reading(&self.prints));
+        let mut counts = reading(&self.counts);
+        let mut nodes = reading(&self.nodes);
+        let mut keys = reading(&self.keys);
+        let mut fingerprints = reading(&self.prints);
         let mut parts = Vec::new();
         for partition in ColumnReader::partitions(&self.partitions, NODES_MAX)? {
             let count = counts.number().filter(|count| *count <= NODES_MAX as u64)?;
@@ -335,7 +342,8 @@ impl From<&MerkleReply> for Descended {
             MerkleReply::Malformed => return Self { malformed: true, ..Self::default() },
             MerkleReply::Answers(parts) => parts,
         };
-        let (mut counts, mut answers) = (ColumnWriter::default(), ColumnWriter::default());
+        let mut counts = ColumnWriter::default();
+        let mut answers = ColumnWriter::default();
         for part in parts {
             counts.number(part.as_ref().map_or(0, |part| part.len() as u64 + 1));
             part.iter().flatten().for_each(|answer| encode_answer(answer, &mut answers));
@@ -405,7 +413,8 @@ impl Descended {
             (false, Some(first)) => return Some(MerkleReply::Later(first)),
             (false, None) => {}
         }
-        let (mut counts, mut answers) = (ColumnReader(self.counts.clone()), ColumnReader(self.answers.clone()));
+        let mut counts = ColumnReader(self.counts.clone());
+        let mut answers = ColumnReader(self.answers.clone());
         let mut parts = Vec::new();
         while !counts.0.is_empty() {
             let part = match counts.number()?.checked_sub(1) {
@@ -508,7 +517,9 @@ mod tests {
 
         #[test]
         fn decoding_garbage_does_not_panic(a in vec(any::<u8>(), 0..60), b in vec(any::<u8>(), 0..60), c in vec(any::<u8>(), 0..60), width in 0..9_u32) {
-            let (a, b, c) = (Bytes::from(a), Bytes::from(b), Bytes::from(c));
+            let a = Bytes::from(a);
+            let b = Bytes::from(b);
+            let c = Bytes::from(c);
             let terms = WireCompareParams { width, ..WireCompareParams::default() };
             let _ = CompareRoots { terms: terms.clone(), partitions: a.clone(), prints: b.clone() }.read();
             let _ = RootsCompared { differ: a.clone(), cannot: b.clone(), ..RootsCompared::default() }.read();

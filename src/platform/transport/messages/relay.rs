@@ -80,7 +80,8 @@ mod tests {
         let digest = Bytes::from_static(b"d");
         let fetch = Request::new(encode_request(&FetchRelayed { digest: digest.clone() }));
         assert_eq!(fetch.encode_to_vec(), b"\xca\x02\x15\x0a\x13\x0a\x0c/relay.fetch\x1a\x03\x0a\x01d");
-        let (write, role) = (Write::default(), Some(RelayRole::ShareWith(2)));
+        let write = Write::default();
+        let role = Some(RelayRole::ShareWith(2));
         let write = RelayedWrite { write, digest, layout: 8, older_layouts: vec![7], fetch_timeout_us: 9, role };
         assert_eq!(write.encode_to_vec(), b"\x0a\x02\x0a\x00\x12\x01d\x18\x08\x22\x01\x07\x28\x09\x30\x02");
     }

@@ -302,7 +302,9 @@ impl ConnectionHandle {
         let mut frames = std::mem::take(&mut state.frames);
         let Some(long) = state.long.front_mut() else { return OutputBatch { piece: Bytes::new(), frames, moved: 0 } };
         let piece = long.rest.split_to(long.rest.len().min(frame::FRAGMENT_LEN));
-        let (kind, id, more) = (long.kind, long.id, !long.rest.is_empty());
+        let kind = long.kind;
+        let id = long.id;
+        let more = !long.rest.is_empty();
         let moved = long.length - long.rest.len();
         if !more {
             state.long.pop_front();

@@ -322,7 +322,8 @@ impl Drop for TcpTransport {
 impl Inner {
     /// Runs `task` until it ends or the transport is shut down, whichever comes first.
     fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
-        let (stop, token) = (self.stop.clone(), self.tracker.token());
+        let stop = self.stop.clone();
+        let token = self.tracker.token();
         self.env.tasks.spawn(async move {
             let _token = token;
             tokio::select! {
@@ -394,7 +395,8 @@ impl Inner {
     fn connection(&self, opened: handshaking::AuthenticatedStream) -> (Arc<ConnectionHandle>, Connection) {
         let limits = self.limits(opened.max_message);
         let calls = Arc::new(ConnectionHandle::new(opened.peer, self.counters.clone(), limits));
-        let (env, counters) = (self.env.clone(), self.counters.clone());
+        let env = self.env.clone();
+        let counters = self.counters.clone();
         (calls.clone(), Connection::new(env, calls, counters, self.tuning(), opened.stream, opened.input))
     }
 }

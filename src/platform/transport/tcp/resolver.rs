@@ -82,7 +82,8 @@ async fn look_up(inner: Arc<Inner>, address: String, state: watch::Sender<State>
                 Err(error) => warn!(address, %error, using = ?state.last_good, "the DNS lookup of a peer failed"),
             }
         }
-        (state.running, state.degraded) = (false, degraded);
+        state.running = false;
+        state.degraded = degraded;
         match result {
             Ok(found) => state.last_good = found,
             Err(error) => state.last_error = Some(error),

@@ -22,7 +22,8 @@ const READ_BUFFER_BYTES: usize = 32 << 10;
 impl TcpTransport {
     /// Applies the node's TLS policy, and reopens all connections whenever it changes. Call it before serving.
     pub(crate) fn secure(&self, security: Arc<Security>) {
-        let (inner, mut changes) = (Arc::clone(&self.inner), security.watch_tls());
+        let inner = Arc::clone(&self.inner);
+        let mut changes = security.watch_tls();
         inner.security.store(Some(security));
         self.inner.spawn(async move {
             while changes.changed().await.is_ok() {
@@ -77,7 +78,8 @@ pub(super) async fn accept(
 
 /// Sends a refusal in clear text, which tells the peer the cause whether or not it expected TLS.
 async fn refuse(inner: &Inner, mut stream: Box<dyn Stream>, cause: &TlsError) -> CallError {
-    let (error, mut refusal) = (failure(inner, None, cause), Vec::new());
+    let error = failure(inner, None, cause);
+    let mut refusal = Vec::new();
     frame::put(&mut refusal, FrameKind::Refused, false, 0, cause.to_string().as_bytes());
     if stream.write_all(&refusal).await.is_ok() && stream.shutdown().await.is_ok() {
         // Closing with unread input would send a TCP reset, which can overtake the refusal.

@@ -136,7 +136,8 @@ impl Command {
             }
             _ => std::borrow::Cow::Borrowed(local.context()),
         };
-        let (entries_before, previous) = (state.entries.len(), state.lifetime);
+        let entries_before = state.entries.len();
+        let previous = state.lifetime;
         let next_stamp = writer.stamp.max(local.greatest_stamp().unwrap_or_default().next());
         let mut edit = Edit { state, writer, request, next_stamp, added: Vec::new() };
         edit.remove(&self.update, &covered)?;
@@ -215,7 +216,8 @@ impl<'a> Edit<'a> {
         while last.stamp > through {
             let increment = self.state.ledger.increment_at(last).filter(|increment| increment.previous < last.stamp);
             let Increment { previous, amount, .. } = increment.ok_or(Rejection::ContextOutdated)?;
-            (last.stamp, total) = (previous, total.wrapping_sub(amount.into()));
+            last.stamp = previous;
+            total = total.wrapping_sub(amount.into());
         }
         self.state.ledger.reset(Dot::new(last.actor, first), last.stamp, total, self.writer.now);
         Ok(())
@@ -228,7 +230,8 @@ impl<'a> Edit<'a> {
     }
 
     fn add(&mut self, entry: Entry<'a>) -> Dot {
-        let (dot, written_at) = (self.next_dot(), self.writer.now);
+        let dot = self.next_dot();
+        let written_at = self.writer.now;
         self.state.entries.push(Stored { dot, entry, written_at });
         self.added.push(Sibling::new(dot, entry.into_payload(written_at)));
         dot
@@ -240,7 +243,8 @@ impl<'a> Edit<'a> {
         if names.is_empty() {
             return Ok(());
         }
-        let (fields, actor) = (self.state.fields(|name| names.contains(name)), self.writer.actor);
+        let fields = self.state.fields(|name| names.contains(name));
+        let actor = self.writer.actor;
         for (name, amount) in update.increments() {
             let before = fields.get(name).map_or(Some(0), |field| field.integer());
             let before = before.ok_or_else(|| Rejection::NotAnInteger(name.to_owned()))?;
@@ -269,7 +273,8 @@ impl<'a> Edit<'a> {
 
     /// Builds the new object: the remaining entries of `local`, the new ones and one head.
     fn finish(mut self, local: &Object, command: &Command, lifetime: Lifetime) -> MintedWrite {
-        let (dot, Writer { actor, now, idempotency_window, .. }) = (self.next_dot(), self.writer);
+        let dot = self.next_dot();
+        let Writer { actor, now, idempotency_window, .. } = self.writer;
         let State { mut ledger, entries, .. } = self.state;
         if self.request.is_some() && command.update.increments().next().is_none() {
             ledger.append(Item { stamp: dot.stamp, actor, request: self.request, increment: None });

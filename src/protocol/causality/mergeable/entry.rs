@@ -74,7 +74,8 @@ impl<'a> Entry<'a> {
 
     pub(super) fn decode(payload: &'a Payload) -> Result<Self, RecordError> {
         let mut input = Input(payload.value.as_deref().unwrap_or_default());
-        let (tag, name) = (input.byte()?, input.str()?);
+        let tag = input.byte()?;
+        let name = input.str()?;
         match tag {
             MEMBER => Ok(Self::Member(name)),
             FIELD => Ok(Self::Field { name, json: input.str()? }),

@@ -186,7 +186,8 @@ impl Ledger {
         for &(at, share, amount) in duplicates.iter().take_while(|(at, ..)| *at < surplus) {
             let deduction = self.deductions.entry(share).or_default();
             deduction.amount = deduction.amount.wrapping_add(amount.into());
-            (deduction.through, deduction.written_at) = (self.log[at].stamp, now);
+            deduction.through = self.log[at].stamp;
+            deduction.written_at = now;
         }
         // The first attempt may be on a replica that is cut off. Only the retry's item can then cancel one of the two.
         let stays = |at: &usize| self.log[*at].is_retried_increment() && duplicates.iter().all(|(own, ..)| own != at);
@@ -215,7 +216,9 @@ impl Ledger {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let (mut shares, mut log, mut last) = (Vec::new(), Vec::with_capacity(24 * self.log.len()), 0);
+        let mut shares = Vec::new();
+        let mut log = Vec::with_capacity(24 * self.log.len());
+        let mut last = 0;
         for item in &self.log {
             let share = Dot::new(item.actor, item.increment.map_or(Stamp(0), |increment| increment.first));
             let index = shares.iter().rposition(|known| *known == share).unwrap_or_else(|| {
@@ -252,7 +255,8 @@ impl Ledger {
         let invalid = RecordError::Malformed("invalid ledger");
         let shares = (0..input.len()?).map(|_| input.dot()).collect::<Result<Vec<_>, _>>()?;
         let count = input.len()?;
-        let (mut log, mut stamp) = (Vec::with_capacity(count.min(LOG_ITEMS) + 1), 0_u64);
+        let mut log = Vec::with_capacity(count.min(LOG_ITEMS) + 1);
+        let mut stamp = 0_u64;
         for _ in 0..count {
             let tag = usize::try_from(input.int()?).map_err(|_| invalid)?;
             let Dot { actor, stamp: first } = *shares.get(tag / 2).ok_or(invalid)?;
@@ -270,8 +274,11 @@ impl Ledger {
         }
         let mut deductions = BTreeMap::new();
         for _ in 0..input.len()? {
-            let (share, reset, through) = (input.dot()?, Stamp(input.fixed()?), Stamp(input.fixed()?));
-            let (amount, written_at) = (signed(input)?, Wall(input.int()?));
+            let share = input.dot()?;
+            let reset = Stamp(input.fixed()?);
+            let through = Stamp(input.fixed()?);
+            let amount = signed(input)?;
+            let written_at = Wall(input.int()?);
             deductions.insert(share, Deduction { reset, through, amount, written_at });
         }
         Ok(Self { log, deductions })

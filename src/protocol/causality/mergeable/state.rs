@@ -79,11 +79,13 @@ impl<'a> State<'a> {
 
     pub(super) fn decode(object: &'a Object, data_type: DataType, now: Wall) -> Result<Self, RecordError> {
         let mut newest = (Dot::new(ActorId(0), Stamp(0)), Wall(0));
-        let (mut ledger, mut lifetimes) = (None::<Ledger>, Vec::new());
+        let mut ledger = None::<Ledger>;
+        let mut lifetimes = Vec::new();
         let mut entries = Vec::with_capacity(object.siblings().len());
         for sibling in object.siblings() {
             for payload in &sibling.payloads {
-                let (dot, written_at) = (sibling.dot, payload.written_at);
+                let dot = sibling.dot;
+                let written_at = payload.written_at;
                 if payload.head_type().is_none() {
                     entries.push(Stored { dot, entry: Entry::decode(payload)?, written_at });
                     continue;
@@ -121,7 +123,8 @@ impl<'a> State<'a> {
 
     /// Returns the fields whose names are `wanted`.
     pub(super) fn fields(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<&'a str, Field<'a>> {
-        let (cancelled, mut fields) = (self.ledger.cancelled(), BTreeMap::<_, Field<'_>>::new());
+        let cancelled = self.ledger.cancelled();
+        let mut fields = BTreeMap::<_, Field<'_>>::new();
         for &Stored { dot, entry, .. } in self.current_entries().filter(|stored| wanted(stored.entry.name())) {
             let field = fields.entry(entry.name()).or_default();
             match entry {

@@ -54,7 +54,9 @@ impl Replica {
         let deletes_if_empty = body.is_null();
         let update = if deletes_if_empty { Update::new().clear() } else { serde_json::from_value(body).unwrap() };
         update.check(self.data_type).unwrap();
-        let (data_type, keeps_expiry, now) = (self.data_type, with.ttl_ms.is_none(), Wall(START + with.at));
+        let data_type = self.data_type;
+        let keeps_expiry = with.ttl_ms.is_none();
+        let now = Wall(START + with.at);
         let command =
             Command { data_type, update, keeps_expiry, deletes_if_empty, max_value: 1 << 20, ignores_limits: false };
         let payload = Payload { expires_at: with.ttl_ms.map(|ttl| Wall(now.0 + ttl)), ..command.to_payload(now) };
@@ -173,7 +175,8 @@ fn step() -> impl Strategy<Value = Step> {
 /// Runs a history on three replicas and on the model, comparing them after each step. Returns every state.
 fn run(data_type: DataType, steps: &[Step]) -> Vec<Object> {
     let mut replicas: Vec<_> = (1..=3).map(|actor| (Replica::new(data_type, actor), Known::new())).collect();
-    let (mut effects, mut states) = (Vec::<Effect>::new(), vec![(Object::new(), Known::new())]);
+    let mut effects = Vec::<Effect>::new();
+    let mut states = vec![(Object::new(), Known::new())];
     let name_of = |name: u8| if data_type == DataType::Counter { String::new() } else { format!("n{}", name % 3) };
     for (time, step) in (10..).zip(steps) {
         let (Step::Store(index, ..)
@@ -200,13 +203,15 @@ fn run(data_type: DataType, steps: &[Step]) -> Vec<Object> {
                 new.push(Effect::Store(name_of(*name), Value::Null));
             }
             (Step::Store(_, name, value), DataType::Map) => {
-                let (name, value) = (name_of(*name), value.map_or(json!("text"), Value::from));
+                let name = name_of(*name);
+                let value = value.map_or(json!("text"), Value::from);
                 replica.patch(json!({"set": {&name: value}}), at(time));
                 new = vec![cancel(known, Some(&name)), Effect::Store(name, value)];
             }
             (Step::Increment(_, key, keyed), _) => {
-                let (name, amount, key) =
-                    (name_of(*key), 7_i64.pow((*key).into()) - 50, keyed.then_some((*key).into()));
+                let name = name_of(*key);
+                let amount = 7_i64.pow((*key).into()) - 50;
+                let key = keyed.then_some((*key).into());
                 let body = if data_type == DataType::Map { json!({&name: amount}) } else { json!(amount) };
                 let is_retry =
                     |at: &usize| matches!(effects[*at], Effect::Increment { key: logged, .. } if logged == key);

@@ -25,7 +25,8 @@ fn after_a_loss(before: usize, kept: usize, actor: u64) -> Vec<String> {
 
 /// Returns the surviving values when two nodes write independently as `actors` and then merge.
 fn after_a_clone(ours: usize, theirs: usize, actors: [u64; 2]) -> Vec<String> {
-    let (a, b) = (overwrite_history("ours", ours, actors[0]), overwrite_history("theirs", theirs, actors[1]));
+    let a = overwrite_history("ours", ours, actors[0]);
+    let b = overwrite_history("theirs", theirs, actors[1]);
     values(&merged(&a[ours], &b[theirs], &MergeRules::default()))
 }
 
@@ -61,8 +62,8 @@ proptest! {
 
 #[test]
 fn dot_clash_keeps_both_values_and_is_reported() {
-    let (a, b) =
-        (put(&Object::new(), "a", Supersedes::Seen, 1).object, put(&Object::new(), "b", Supersedes::Seen, 1).object);
+    let a = put(&Object::new(), "a", Supersedes::Seen, 1).object;
+    let b = put(&Object::new(), "b", Supersedes::Seen, 1).object;
     let mut both = a.clone();
     assert_eq!(both.merge(&b, &MergeRules::default()), Merged { changed: true, clashes: 1 });
     assert_eq!(values(&both), ["a", "b"]);

@@ -70,7 +70,8 @@ proptest! {
             let write = Write { payload: payload.clone(), supersedes, request: None };
             super::super::write(base, write, ActorId(actor), Stamp(1), Stamp::default(), &rules)
         };
-        let (one, two) = (by(&x, 100), by(&y, 101));
+        let one = by(&x, 100);
+        let two = by(&y, 101);
         let both = merged(&one.object, &two.object, &rules);
         let dots: Vec<Dot> = both.siblings().iter().map(|s| s.dot).collect();
         prop_assert_eq!(dots, vec![one.dot, two.dot]);
@@ -190,7 +191,8 @@ fn an_expired_overwrite_is_kept_as_long_as_what_it_covers_may_return() {
 
 #[test]
 fn request_id_is_found_only_within_window() {
-    let (window, id) = (Duration::from_millis(20), RequestId([1; 16]));
+    let window = Duration::from_millis(20);
+    let id = RequestId([1; 16]);
     let minted = |ms| {
         let dot = Dot::new(ActorId(ms), Stamp::at(Wall(ms)).next());
         RecentRequest { dot, id, fingerprint: Fingerprint([1; 16]) }
@@ -218,7 +220,8 @@ fn node_clock_is_monotonic_when_wall_clock_is_not() {
 
 #[test]
 fn quick_restarts_do_not_accumulate_clock_lead() {
-    let (mut wall, mut leased) = (Wall(1_000_000), Stamp::default());
+    let mut wall = Wall(1_000_000);
+    let mut leased = Stamp::default();
     for _ in 0..100 {
         let mut clock = NodeClock::starting_after(leased);
         let mut lease = TimestampLease { until: leased };

@@ -33,7 +33,8 @@ proptest! {
     #[test]
     fn any_flipped_bit_is_refused(vector in vector(), at in any::<prop::sample::Index>(), bit in 0..7_u8) {
         let keys = TokenKeys::new(&[b"secret"]);
-        let (id, token) = (id("b", b"k"), keys.sign(C, &id("b", b"k"), &vector));
+        let token = keys.sign(C, &id("b", b"k"), &vector);
+        let id = id("b", b"k");
         let mut tampered = token.clone().into_bytes();
         tampered[at.index(token.len())] ^= 1 << bit;
         prop_assert!(keys.verify(C, &id, &String::from_utf8(tampered).unwrap(), MAX_CONTEXT_LEN).is_err());
@@ -88,7 +89,8 @@ fn key_suffix_cannot_be_forged_into_vector_entry() {
 #[test]
 fn secret_rotation_keeps_old_tokens_valid() {
     let id = id("b", b"k");
-    let (old, both) = (TokenKeys::new(&[b"old"]), TokenKeys::new(&[b"new", b"old"]));
+    let both = TokenKeys::new(&[b"new", b"old"]);
+    let old = TokenKeys::new(&[b"old"]);
     let token = old.sign(C, &id, &VersionVector::new());
     assert_eq!(both.verify(C, &id, &token, MAX_CONTEXT_LEN), Ok(VersionVector::new()));
     let signed = both.sign(C, &id, &VersionVector::new());
@@ -123,7 +125,8 @@ fn tokens_match_golden_values() {
 #[test]
 fn token_authenticates_bucket_generation() {
     let keys = TokenKeys::new(&[b"secret"]);
-    let (id, vector) = (id("b", b"k"), [Dot::new(ActorId(1), Stamp(2))].into_iter().collect::<VersionVector>());
+    let id = id("b", b"k");
+    let vector = [Dot::new(ActorId(1), Stamp(2))].into_iter().collect::<VersionVector>();
     for generation in [0, 1, u64::MAX] {
         let (context, floor) = keys.sign_both(&id, generation, &vector);
         assert_eq!(keys.open(C, &id, &context, MAX_CONTEXT_LEN), Ok((generation, vector.clone())));

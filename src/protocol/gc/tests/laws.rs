@@ -142,7 +142,9 @@ fn plan_finishes_or_discards_rounds_before_starting_one() {
         rounds: rounds.iter().map(|(number, stage)| (id(*number), *stage)).collect(),
         ..GcStatus::default()
     };
-    let (marked, sealed, dropped) = (GcStage::Marked, GcStage::Sealed, GcStage::Dropped);
+    let marked = GcStage::Marked;
+    let sealed = GcStage::Sealed;
+    let dropped = GcStage::Dropped;
     let begin = |number, after: &[u64]| GcPlan::Begin {
         epoch: epoch(number),
         after: after.iter().map(|number| id(*number)).collect(),

@@ -73,7 +73,9 @@ enum Op {
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    let (at, to, key) = (0..OWNERS, 0..OWNERS, 0..KEYS);
+    let at = 0..OWNERS;
+    let to = 0..OWNERS;
+    let key = 0..KEYS;
     prop_oneof![
         2 => (at.clone(), key.clone()).prop_map(|(at, key)| Op::Put { at, key }),
         3 => (at.clone(), key.clone()).prop_map(|(at, key)| Op::Delete { at, key }),

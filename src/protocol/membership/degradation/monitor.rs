@@ -188,7 +188,8 @@ impl DegradationMonitor {
             let complaints = all.iter().filter(|report| report.finds_recipient_slow).count();
             (2 * complaints > all.len()).then_some(Cause::SlowResponses)
         };
-        let (disk_delay, stall) = (self.disk.longest(REPORTED_SAMPLE), self.stalls.longest(REPORTED_SAMPLE));
+        let disk_delay = self.disk.longest(REPORTED_SAMPLE);
+        let stall = self.stalls.longest(REPORTED_SAMPLE);
         self.own = Report { cause, finds_recipient_slow: false, disk_delay, stall };
     }
 

@@ -64,7 +64,8 @@ impl Model {
             for node in nodes.clone() {
                 let others = nodes.clone().filter(|other| *other != node);
                 let peers = others.map(|other| (store(other), self.regions[other])).collect();
-                let (Delays { disk, stall, .. }, home) = (delays(node, step), self.regions[node]);
+                let Delays { disk, stall, .. } = delays(node, step);
+                let home = self.regions[node];
                 self.monitors[node].sample(now + ms(STEP_MS), ms(stall), ms(disk), &Locality { home, peers });
                 causes[node].push(self.monitors[node].own_cause());
             }

@@ -24,7 +24,8 @@ impl Cluster {
 
     /// Runs one round, in which each node contacts a known node or a seed.
     fn round(&mut self, seeds: &[usize]) {
-        (self.weight, self.heaviest) = (0, 0);
+        self.weight = 0;
+        self.heaviest = 0;
         let mut opened = Vec::new();
         for a in 0..self.views.len() {
             let index = |id: NodeId| usize::try_from(id.bits()).unwrap() - 1;
@@ -88,7 +89,8 @@ fn converged_views(n: usize) -> Vec<GossipView> {
     let others: Vec<Delta> = (1..n)
         .map(|other| {
             let entry = Entry { name: name("address"), value: value(format!("{other}")), version: 1 };
-            let (id, life) = (node(other), life(1, other as u64));
+            let id = node(other);
+            let life = life(1, other as u64);
             let delta = NodeDelta { node: id, life, base: 0, age: std::time::Duration::ZERO, entries: vec![entry] };
             Delta { nodes: vec![delta], removed: Vec::new() }
         })
@@ -132,7 +134,8 @@ fn nodes_discover_each_other_through_seeds() {
 #[test]
 fn large_state_arrives_completely_over_several_deltas() {
     // 40 nodes with 64 KiB each: 2.5 MiB, through deltas of 48 KiB.
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     for other in 2..42 {
         let mut source = view(other);
         for n in 0..8 {
@@ -153,7 +156,8 @@ fn large_state_arrives_completely_over_several_deltas() {
 #[test]
 fn busy_nodes_do_not_starve_quiet_ones() {
     // A delta fits two maximum-size values. Three nodes update one before each exchange; six never update theirs.
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     exchange(&mut a, &mut b, 0, Mono(0));
     let mut rng = TestRng::new(3);
     let large = |byte| Bytes::from(vec![byte; VALUE_MAX]);
@@ -184,8 +188,10 @@ fn busy_nodes_do_not_starve_quiet_ones() {
 fn views_larger_than_a_digest_are_compared_piece_by_piece() {
     let n = KNOWN_MAX + 300;
     let mut views = converged_views(n);
-    let (mut a, mut b) = (views.swap_remove(0), views.swap_remove(7));
-    let (mine, theirs) = (a.me(), b.me());
+    let mut a = views.swap_remove(0);
+    let mut b = views.swap_remove(7);
+    let mine = a.me();
+    let theirs = b.me();
     let _ = (a.set(name("load"), value("a")), b.set(name("load"), value("b")));
     assert!(a.remove(node(1_200)));
     let mut rng = TestRng::new(4);

@@ -129,7 +129,8 @@ impl World {
             0 => self.start(n),
             1 => self.persisted[n].1 = self.persisted[n].0,
             2 => {
-                (self.persisted[n].0, self.restored[n]) = (self.persisted[n].1, true);
+                self.persisted[n].0 = self.persisted[n].1;
+                self.restored[n] = true;
                 self.start(n);
             }
             3 => {

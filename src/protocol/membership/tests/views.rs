@@ -21,7 +21,8 @@ fn next_generation_exceeds_stored_and_gossiped_ones() {
 
 #[test]
 fn exchange_syncs_both_ways_then_needs_only_the_hash() {
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     assert_eq!(a.set(name("zone"), value("red")), Ok(true));
     assert_eq!(a.set(name("zone"), value("red")), Ok(false), "the value is unchanged");
     assert_eq!(b.set(name("zone"), value("blue")), Ok(true));
@@ -47,7 +48,8 @@ fn value_size_and_count_limits_are_enforced() {
 
 #[test]
 fn later_run_replaces_all_earlier_state() {
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     let _ = (a.set(name("old"), value("1")), a.set(name("both"), value("1")));
     exchange(&mut a, &mut b, 0, Mono(0));
     let mut again = GossipView::new(node(0), life(2, 70), Mono(0));
@@ -66,7 +68,8 @@ fn later_run_replaces_all_earlier_state() {
 
 #[test]
 fn rolled_back_node_detects_it_and_supersedes_its_old_state() {
-    let (mut a, mut b) = (GossipView::new(node(0), life(7, 1), Mono(0)), view(1));
+    let mut a = GossipView::new(node(0), life(7, 1), Mono(0));
+    let mut b = view(1);
     let _ = a.set(name("x"), value("then"));
     exchange(&mut a, &mut b, 0, Mono(0));
     let mut restarted = GossipView::new(node(0), life(4, 2), Mono(0));
@@ -83,7 +86,8 @@ fn rolled_back_node_detects_it_and_supersedes_its_old_state() {
 
 #[test]
 fn rollback_within_one_run_is_detected() {
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     let _ = a.set(name("x"), value("1"));
     let mut resumed = a.clone();
     let _ = a.set(name("x"), value("2"));
@@ -100,7 +104,9 @@ fn two_processes_with_one_generation_are_reported() {
         view
     };
     for (first, second) in [(1, 2), (2, 1)] {
-        let (mut one, mut two, mut c) = (duplicate(first), duplicate(second), view(1));
+        let mut one = duplicate(first);
+        let mut two = duplicate(second);
+        let mut c = view(1);
         exchange(&mut one, &mut c, 0, Mono(0));
         let (outcome_two, outcome_c) = exchange(&mut two, &mut c, 0, Mono(0));
         let both: Vec<GossipEvent> = outcome_two.into_iter().chain(outcome_c).collect();
@@ -114,7 +120,9 @@ fn two_processes_with_one_generation_are_reported() {
 
 #[test]
 fn removed_node_is_rejected_permanently() {
-    let (mut a, mut b, mut c) = (view(0), view(1), view(2));
+    let mut a = view(0);
+    let mut b = view(1);
+    let mut c = view(2);
     let _ = c.set(name("x"), value("1"));
     exchange(&mut c, &mut b, 0, Mono(0));
     exchange(&mut b, &mut a, 0, Mono(0));
@@ -133,7 +141,8 @@ fn removed_node_is_rejected_permanently() {
 
 #[test]
 fn many_removed_ids_come_in_parts() {
-    let (mut a, mut b) = (view(0), view(1));
+    let mut a = view(0);
+    let mut b = view(1);
     let ids = REMOVED_MAX + REMOVED_MAX / 2;
     (10..10 + ids).for_each(|n| assert!(a.remove(node(n))));
     let mut rounds = 0;
@@ -152,7 +161,9 @@ fn many_removed_ids_come_in_parts() {
 #[test]
 fn inactive_non_members_expire_but_members_do_not() {
     let after = |time: Duration| Mono(0) + time;
-    let (mut a, mut b, mut c) = (view(0), view(1), view(2));
+    let mut a = view(0);
+    let mut b = view(1);
+    let mut c = view(2);
     exchange(&mut c, &mut a, 0, Mono(0));
     // A joiner without a layout expires no entries.
     let mut joiner = GossipView::new(node(3), life(1, 3), Mono(0));

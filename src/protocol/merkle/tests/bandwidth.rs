@@ -37,7 +37,8 @@ impl Million {
         for side in [A, B] {
             let trees = (0..partitions)
                 .map(|partition| {
-                    let (mut tree, terms) = (Tree::new(), terms(0, FingerprintWidth::Short));
+                    let mut tree = Tree::new();
+                    let terms = terms(0, FingerprintWidth::Short);
                     million.each(side, PartitionId(partition), &mut |entry| {
                         let element = leaf_element(&entry.stored, &entry.digest);
                         tree.add(&terms, entry.class, entry.hour, entry.leaf, element);

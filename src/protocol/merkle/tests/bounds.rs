@@ -29,7 +29,8 @@ fn comparison_with_empty_replica_finds_all_keys_in_bounded_messages() {
 
 #[test]
 fn pending_nodes_stay_bounded_when_everything_differs() {
-    let (partitions, keys) = (16, 100_000_u32);
+    let partitions = 16;
+    let keys = 100_000_u32;
     let mut maps = Maps::default();
     for n in 0..keys {
         maps.put(A, n % partitions, (n / partitions) as u8, &n.to_be_bytes(), 1);

@@ -57,7 +57,9 @@ impl TestCase {
             Some((version, hour, fresh)) => {
                 // Expiry is part of an object, so a different hour implies a different digest.
                 let entry = maps.put(side, partition, leaf, &name, version * 16 + hour as u8 % 16);
-                (entry.class, entry.hour, entry.is_fresh) = (self.held[key].0, hour, fresh);
+                entry.class = self.held[key].0;
+                entry.hour = hour;
+                entry.is_fresh = fresh;
             }
         }
     }
@@ -188,7 +190,8 @@ proptest! {
     ) {
         let maps = setting.maps();
         let wanted = differing(&maps);
-        let (changes, lost) = (changes.into_iter(), lost.into_iter());
+        let changes = changes.into_iter();
+        let lost = lost.into_iter();
         let mut busy = Busy { setting: &setting, maps, changes, lost, touched: BTreeSet::new() };
         let report = round(&mut busy, setting.partitions, &setting.terms());
         let lasting = |found: &BTreeMap<Bytes, Exchange>| -> BTreeMap<Bytes, Exchange> {

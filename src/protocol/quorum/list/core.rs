@@ -200,7 +200,8 @@ impl<K: Keys> ListCore<K> {
     fn next_request(&mut self, index: usize) -> KeyRangeRequest {
         let stream = &mut self.streams[index];
         stream.in_flight = true;
-        let (keys, bytes) = (self.wanted.keys - self.keys.len(), self.wanted.bytes - self.bytes);
+        let keys = self.wanted.keys - self.keys.len();
+        let bytes = self.wanted.bytes - self.bytes;
         // The page limit says nothing about how many deleted keys precede the next live one.
         let keys = match self.skipped {
             0 => keys,

@@ -143,7 +143,9 @@ proptest! {
         need in 1..4u8,
     ) {
         let gaps = world.gaps(usize::from(need));
-        let (mut listed, mut after, mut pages) = (Vec::new(), Bytes::new(), 0);
+        let mut listed = Vec::new();
+        let mut after = Bytes::new();
+        let mut pages = 0;
         loop {
             let page = world.page(Level::Count(need), after.clone(), most);
             prop_assert!(page.keys.len() <= most);

@@ -175,7 +175,9 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     if !view.is_complete() {
         return AutoChange { proposal: unblock_change(view, seen), ..AutoChange::default() };
     }
-    let (mut declined, mut joining, mut replacing) = (Vec::new(), Vec::new(), Vec::new());
+    let mut declined = Vec::new();
+    let mut joining = Vec::new();
+    let mut replacing = Vec::new();
     let mut members = newest.members().to_vec();
     let candidates = seen.joiners.iter().filter(|_| seen.auto_join).filter(|joiner| {
         newest.member_by_store(joiner.store).is_none() && !view.chain.removed_stores().contains(&joiner.store)
@@ -279,7 +281,8 @@ fn without_partitions(layout: &Layout) -> impl Iterator<Item = &Member> {
 /// Returns a layout that unblocks a stuck change. It aborts the change if a joiner died, resolves an undecided
 /// proposal, or replaces a member that is waiting to rejoin after being wiped.
 fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChangeReason, Layout)> {
-    let (base, newest) = (view.chain.live().first()?, view.chain.newest());
+    let base = view.chain.live().first()?;
+    let newest = view.chain.newest();
     let synced = |store| view.trackers.of(store).synced.contains(&newest.version());
     let new_store = |member: &Member| {
         let is_successor = |joiner: &&Member| {
@@ -289,9 +292,12 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
         seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
     };
     let wiped = |member: &Member| new_store(member).is_some();
-    let joins = |store| match newest.is_non_voter(store) {
-        true => newest.is_owner(store) && !base.is_owner(store),
-        false => base.member_by_store(store).is_none(),
+    let joins = |store| {
+        if newest.is_non_voter(store) {
+            newest.is_owner(store) && !base.is_owner(store)
+        } else {
+            base.member_by_store(store).is_none()
+        }
     };
     let gone = |member: &Member| {
         let down_long = (seen.down_for)(member.store).is_some_and(|down| down >= GIVE_UP_AFTER);

@@ -187,7 +187,8 @@ impl Bootstrap {
     }
 
     fn config_error(&self) -> Option<String> {
-        let (seeds, expect) = (&self.params.seeds, self.params.bootstrap_expect);
+        let seeds = &self.params.seeds;
+        let expect = self.params.bootstrap_expect;
         if seeds.iter().collect::<BTreeSet<_>>().len() < seeds.len() {
             return Some("seeds: an address is listed twice".into());
         }
@@ -605,7 +606,8 @@ mod tests {
     fn accidental_single_node_bootstrap_is_detected() {
         let found =
             |members| planner::initial_layout("test", Grid::default(), 5, BucketSettings::default(), members).unwrap();
-        let (alone, all) = (found(vec![member(3)]), found((1..4).map(member).collect()));
+        let alone = found(vec![member(3)]);
+        let all = found((1..4).map(member).collect());
         assert!(bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), Some("n3:1")));
         assert!(
             !bootstrapped_by_mistake(&all, "n3:1", alone.cluster(), Some("n3:1")),

@@ -105,7 +105,8 @@ impl Chain {
         if !chain.removed_stores.is_subset(&ended) {
             return Err(ChainError::Unsound("a store dropped by its layouts is not recorded as removed"));
         }
-        (chain.live_from, chain.removed_stores) = (live_from, ended);
+        chain.live_from = live_from;
+        chain.removed_stores = ended;
         Ok(chain)
     }
 
@@ -207,7 +208,8 @@ impl Chain {
     /// Checks that `next` is a structurally valid successor. [`classify_successor`](super::change::classify_successor)
     /// checks whether the change is allowed now.
     pub fn check_successor(&self, next: &Layout) -> Result<(), ChainError> {
-        let (newest, version) = (self.newest(), next.version());
+        let newest = self.newest();
+        let version = next.version();
         if version != newest.version() + 1 {
             return Err(ChainError::Gap { newest: newest.version(), got: version });
         }

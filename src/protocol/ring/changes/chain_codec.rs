@@ -68,7 +68,8 @@ pub(super) fn encode_tracker(tracker: &Tracker) -> Bytes {
 pub(super) fn decode_tracker(bytes: &[u8]) -> Result<Tracker, LayoutError> {
     let mut from = Reader(bytes);
     expect_format(&mut from, TRACKER_FORMAT)?;
-    let (ack, sync_ack) = (from.u64()?, from.u64()?);
+    let ack = from.u64()?;
+    let sync_ack = from.u64()?;
     let mut synced = BTreeSet::new();
     for _ in 0..from.count(MEMBERS_MAX, "tracker")? {
         insert_ascending(&mut synced, from.u64()?, "tracker")?;
@@ -138,8 +139,8 @@ mod tests {
 
     #[test]
     fn truncated_extended_and_unsorted_encodings_are_rejected() {
-        let (chain, tracker) =
-            (sample_chain().encode(), Tracker { ack: 3, synced: [2, 5].into(), sync_ack: 1 }.encode());
+        let chain = sample_chain().encode();
+        let tracker = Tracker { ack: 3, synced: [2, 5].into(), sync_ack: 1 }.encode();
         for len in 0..chain.len() {
             assert!(Chain::decode(&chain[..len]).is_err(), "{len}");
         }
@@ -167,9 +168,11 @@ mod tests {
             let tracker = Tracker { ack: tracker.0, synced: tracker.1, sync_ack: tracker.2 };
             prop_assert_eq!(Tracker::decode(&tracker.encode()), Ok(tracker.clone()));
             prop_assert_eq!(Chain::decode(&sample_chain().encode()), Ok(sample_chain()));
-            let (mut chain, mut tracker) = (sample_chain().encode().to_vec(), tracker.encode().to_vec());
+            let mut chain = sample_chain().encode().to_vec();
+            let mut tracker = tracker.encode().to_vec();
             for (at, byte) in changes {
-                let (in_chain, in_tracker) = (at.index(chain.len()), at.index(tracker.len()));
+                let in_chain = at.index(chain.len());
+                let in_tracker = at.index(tracker.len());
                 (chain[in_chain], tracker[in_tracker]) = (byte, byte);
             }
             if let Ok(decoded) = Chain::decode(&chain) {

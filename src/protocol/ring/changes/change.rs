@@ -164,13 +164,16 @@ pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), S
 /// left. Joiners stay members without partitions. Only those of a new region are removed, if they would become voters.
 /// The planner reassigns the partitions of removed owners.
 pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
-    let (base, newest) = (&chain.live()[0], chain.newest());
+    let base = &chain.live()[0];
+    let newest = chain.newest();
     let mut spec = successor(newest);
     let labels: BTreeSet<&str> = base.regions().collect();
     let mut members = newest.members().to_vec();
     for member in &mut members {
         if let Some(before) = base.member_by_store(member.store).map(|index| base.member(index)) {
-            (member.region, member.zone, member.weight) = (before.region.clone(), before.zone.clone(), before.weight);
+            member.region = before.region.clone();
+            member.zone = before.zone.clone();
+            member.weight = before.weight;
         }
     }
     let placed = |member: &Member, labels: &BTreeSet<&str>| {

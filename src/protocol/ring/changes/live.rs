@@ -121,7 +121,8 @@ impl<'a> ChainView<'a> {
     /// This node's own `sync_ack` is also proof, and outlasts the other members' trackers, which a restart discards.
     #[must_use]
     pub fn read_layout(&self) -> &'a Layout {
-        let (live, sync_ack) = (self.chain.live(), self.own().sync_ack);
+        let live = self.chain.live();
+        let sync_ack = self.own().sync_ack;
         live.iter().rev().find(|layout| layout.version() == sync_ack || self.all_synced(layout)).unwrap_or(&live[0])
     }
 

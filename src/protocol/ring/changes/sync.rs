@@ -146,7 +146,8 @@ impl ChainView<'_> {
     /// transferred data before reporting, regardless of `durability`.
     #[must_use]
     pub fn newly_synced_versions(&self, merged: &FinishedTransfers) -> BTreeSet<u64> {
-        let (live, own) = (self.chain.live(), self.own());
+        let live = self.chain.live();
+        let own = self.own();
         let placements = placements(live);
         let claimable = |index: &usize| {
             let layout = &live[*index];

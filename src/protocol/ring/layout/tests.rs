@@ -79,7 +79,8 @@ fn only_a_layout_with_a_linearizable_bucket_has_format_2() {
     let bucket = crate::protocol::types::Bucket::new("locks").unwrap();
     let spec = BucketLayoutSpec { n: 1, n_in_region: Vec::new(), mode: Mode::Siblings, role: Role::Store };
     let created = set_with_kind(&two_regions(), &bucket, &spec, BucketKind::Linearizable, None).unwrap().unwrap();
-    let (encoded, settings) = (created.encode(), created.settings(&bucket));
+    let encoded = created.encode();
+    let settings = created.settings(&bucket);
     assert_eq!((encoded[0], settings.id, settings.generation), (2, 0x0100_0000_0000_0002, 1));
     assert_eq!(Layout::decode(&encoded).unwrap().settings(&bucket).kind(), BucketKind::Linearizable);
     assert!(Layout::decode(&[&[1], &encoded[1..]].concat()).is_err());
@@ -201,7 +202,8 @@ fn fallbacks_follow_the_owners_and_are_spread() {
     let mut load = [0usize; 10];
     for partition in layout.grid().partitions() {
         for n in 1..=5 {
-            let (owners, fallbacks) = (layout.owners_in("home", partition, n), layout.fallbacks("home", partition, n));
+            let owners = layout.owners_in("home", partition, n);
+            let fallbacks = layout.fallbacks("home", partition, n);
             assert_eq!(fallbacks.len(), usize::from(n));
             let all: BTreeSet<_> = owners.iter().chain(&fallbacks).collect();
             assert_eq!(all.len(), 2 * usize::from(n), "owners and fallbacks are distinct");
@@ -220,7 +222,8 @@ fn fallbacks_use_the_zones_evenly() {
     // Four zones of three members. Owner lists have five entries, leaving spare members in every zone.
     let zone = |number: u128| format!("z{}", number % 4);
     let layout = first_layout(64, (1..=12).map(|number| member(number, "home", &zone(number), 1)).collect());
-    let (settings, chain) = (BucketSettings::default(), Chain::bootstrapped(layout.clone()));
+    let settings = BucketSettings::default();
+    let chain = Chain::bootstrapped(layout.clone());
     for partition in layout.grid().partitions() {
         let fallbacks = layout.fallbacks("home", partition, 3);
         let listed = layout.owners_in("home", partition, 5);

@@ -263,7 +263,8 @@ impl<'a> Placement<'a> {
     /// most underloaded member.
     fn cost(&self, partition: usize, member: usize) -> i64 {
         let first = partition * self.width;
-        let (old, current) = (&self.old[first..][..self.width], &self.lists[first..][..self.width]);
+        let old = &self.old[first..][..self.width];
+        let current = &self.lists[first..][..self.width];
         let mut previous = [FREE; REPLICAS_LIMIT];
         let previous = &mut previous[..self.width];
         previous[..self.position].copy_from_slice(&current[..self.position]);

@@ -90,7 +90,8 @@ fn add_region_stats(before: Option<&Layout>, layout: &Layout, table: &RegionOwne
     for at in stats {
         let n = at.n.min(table.width);
         let wanted = shape.bounds(&targets[usize::from(n) - 1], usize::from(n));
-        let (mut load, mut load_before) = (vec![0usize; members.len()], vec![0usize; members.len()]);
+        let mut load = vec![0usize; members.len()];
+        let mut load_before = vec![0usize; members.len()];
         let mut must_gain = 0;
         for partition in layout.grid().partitions() {
             let owners = table.first_owners(partition, n);

@@ -202,7 +202,8 @@ pub(crate) fn set_with_kind(
     let before = newest.settings(bucket);
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
     if before.is_configured() {
-        let (bucket, current) = (bucket.clone(), before);
+        let bucket = bucket.clone();
+        let current = before;
         if current.mode != wanted.mode || KindCode::of(current.kind()) != KindCode::of(kind) {
             return Err(BucketError::Mode { bucket, is: current.mode_name() });
         }

@@ -55,7 +55,8 @@ impl Layout {
 
 /// Returns whether the bucket loses all its replicas in some region, and gains none.
 pub(crate) fn only_excludes(before: &Layout, after: &Layout, bucket: &Bucket) -> bool {
-    let (old, new) = (before.settings(bucket), after.settings(bucket));
+    let old = before.settings(bucket);
+    let new = after.settings(bucket);
     let counts = || after.regions().map(|region| (old.n_in(region), new.n_in(region)));
     counts().all(|(old, new)| new <= old) && counts().any(|(old, new)| new == 0 && old > 0)
 }
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn mark_spares_only_its_own_bucket_and_change() {
-        let (first, [empty, full]) = (two_regions(), ["a", "b"].map(|name| Bucket::new(name).unwrap()));
+        let first = two_regions();
+        let [empty, full] = ["a", "b"].map(|name| Bucket::new(name).unwrap());
         let unmarked = with_counts(&first, &empty, 3, ("us", 0));
         assert!(only_excludes(&first, &unmarked, &empty));
         assert!(!only_excludes(&first, &with_counts(&first, &empty, 4, ("us", 0)), &empty));

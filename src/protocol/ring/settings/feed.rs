@@ -56,7 +56,8 @@ pub(in crate::protocol::ring) fn restart_affected_feeds(
 ) -> Result<Layout, LayoutError> {
     let is_affected = |bucket: &Bucket, layout: &Layout| {
         let has_placement = |loss: &ReplicaShortfall| {
-            let (example, own) = (settings_of(layout, loss.bucket.as_ref()), layout.settings(bucket));
+            let example = settings_of(layout, loss.bucket.as_ref());
+            let own = layout.settings(bucket);
             loss.version == layout.version() && layout.regions().all(|region| example.n_in(region) == own.n_in(region))
         };
         drops_majority(layout, &next, bucket) || losses.iter().any(has_placement)

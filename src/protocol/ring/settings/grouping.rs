@@ -107,7 +107,8 @@ mod tests {
         assert_eq!(["room", "room/", "room/1/2"].map(token), [Token::of(&bucket, &key("room")); 3]);
         assert_ne!(token("room/1"), token("rooms/1"));
         assert_eq!(token("/1"), token("/2"));
-        let (hidden, page) = (bucket.hidden(), key("page/1"));
+        let hidden = bucket.hidden();
+        let page = key("page/1");
         assert_eq!(group_token(&hidden, &page, Delimiter::parse("/")), Token::of(&hidden, &page));
     }
 }

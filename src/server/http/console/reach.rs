@@ -60,11 +60,12 @@ impl From<Refusal> for Problem {
 pub(super) fn check(console: &Console, request: &HeaderMap) -> Result<(), Refusal> {
     let ListenAddresses { client, admin } = console.addresses.ok_or(Refusal::NoClientListener)?;
     let is_test_node = || admin.ip().is_loopback() && console.api.node.faults_view().is_ok();
-    match console.api.security.policy().tokens.is_some() {
-        true if covers(client.ip(), admin.ip()) => Ok(()),
-        true => Err(Refusal::WiderThanClientListener),
-        false if is_test_node() && is_local(request) => Ok(()),
-        false => Err(Refusal::NeedsTokens),
+    if console.api.security.policy().tokens.is_some() {
+        if covers(client.ip(), admin.ip()) { Ok(()) } else { Err(Refusal::WiderThanClientListener) }
+    } else if is_test_node() && is_local(request) {
+        Ok(())
+    } else {
+        Err(Refusal::NeedsTokens)
     }
 }
 

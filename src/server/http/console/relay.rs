@@ -45,7 +45,8 @@ pub(super) fn check_enabled(console: &Console) -> Result<(), Refusal> {
 /// Returns the admin address of the member with this percent-encoded name, or `None` if it is this node.
 pub(super) fn destination(console: &Console, name: &str, request: &HeaderMap) -> Result<Option<SocketAddr>, Problem> {
     check_enabled(console)?;
-    let (name, status) = (percent_decode(name).unwrap_or_default(), console.api.node.status());
+    let name = percent_decode(name).unwrap_or_default();
+    let status = console.api.node.status();
     if name == status.node {
         return Ok(None);
     }

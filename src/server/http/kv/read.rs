@@ -66,7 +66,8 @@ pub(super) async fn handle_read(
         // The token may have been revoked during the wait.
         Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
     }
-    let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
+    let head = parts.method == Method::HEAD;
+    let envelope = accepts_envelope(&parts.headers);
     let has_version = atomic::is_linearizable(api, &id.bucket);
     let show = ReadFormat { head, latest, envelope, has_version, has_waited: wait.is_some() };
     let headers = parts.headers;
@@ -91,7 +92,8 @@ async fn read_within_budget<'a>(
     size: impl Fn(&ReadAnswer) -> usize,
 ) -> Result<(CacheRead, Reservation<'a>), Problem> {
     let read = |timeout| {
-        let (id, options) = (id.clone(), ReadOptions { timeout, ..options.clone() });
+        let id = id.clone();
+        let options = ReadOptions { timeout, ..options.clone() };
         // `read_or` serves every kind of bucket. It is `Kv::get` with the status and lease of a cache.
         match api.kv.as_cache() {
             Some(cache) => cache.read_or(id, options, on_miss),
@@ -103,7 +105,8 @@ async fn read_within_budget<'a>(
     let (mut read, mut reservation) =
         api.responses.load(0, options.timeout, read, size_without_lease).await.map_err(Problem::of_read)?;
     if read.lease.is_some() && reservation.grow_to(size(&read.answer)).is_err() {
-        (read.answer.siblings, read.answer.etag) = (Vec::new(), None);
+        read.answer.siblings = Vec::new();
+        read.answer.etag = None;
     }
     Ok((read, reservation))
 }

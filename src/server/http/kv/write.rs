@@ -37,16 +37,17 @@ pub(super) async fn parse_write(
     parts: &Parts,
     start: &mut RequestStart,
 ) -> Result<WriteHead, Problem> {
-    let condition = match parts.headers.keys().any(|name| name.as_str().starts_with("if-")) {
-        true => Box::pin(atomic::condition(api, caller, &id, &parts.headers)).await?,
-        false => None,
+    let condition = if parts.headers.keys().any(|name| name.as_str().starts_with("if-")) {
+        Box::pin(atomic::condition(api, caller, &id, &parts.headers)).await?
+    } else {
+        None
     };
     let limits = api.limits_of(&id.bucket);
     let mut options = query.write_options(&parts.headers, &limits)?;
     options.trace = start.trace(&parts.headers);
     // A client may send the same headers on every request, and a delete has no TTL.
     if parts.method == Method::DELETE && parts.headers.contains_key(fields::TTL.name) {
-        options.ttl = Lifetime::Unsaid;
+        options.ttl = Lifetime::UNSPECIFIED;
     }
     let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
     let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
@@ -87,10 +88,12 @@ pub(super) async fn handle_write(
         let body = body.take().map_or_else(Body::empty, Body::new);
         if parts.method == Method::PATCH {
             let (update, reservation) = body::read_update(api, &parts.headers, body, max_body).await?;
-            (request.patch, _body_memory) = (Some(update.into()), Some(reservation));
+            request.patch = Some(update.into());
+            _body_memory = Some(reservation);
         } else {
             let (bytes, reservation) = body::read_value(api, &parts.headers, body, max_body).await?;
-            (request.value, _body_memory) = (Some(params::value(&parts.headers, bytes)?), Some(reservation));
+            request.value = Some(params::value(&parts.headers, bytes)?);
+            _body_memory = Some(reservation);
         }
         // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
         atomic::authorize_write(api, &Caller::authenticate(api, &parts, connection.remote, None)?, &request)?;
@@ -103,7 +106,8 @@ pub(super) async fn handle_write(
         cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
-    let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
+    let id = request.id.clone();
+    let has_version = atomic::is_linearizable(api, &request.id.bucket);
     if request.returns_value() {
         api.responses.check_not_full()?;
     }

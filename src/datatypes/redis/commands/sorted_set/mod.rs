@@ -67,7 +67,8 @@ impl AddOptions {
 fn add(slot: &mut Slot<'_>, args: &[Bytes], mut options: AddOptions) -> Outcome {
     let pairs = options.parse(args)?;
     let set = slot.edit::<SortedSet>()?;
-    let (mut counted, mut last_score) = (0, None);
+    let mut counted = 0;
+    let mut last_score = None;
     let mut has_changed = false;
     for (score, member) in pairs {
         let old = set.score(member);
@@ -148,7 +149,8 @@ fn pop(slot: &mut Slot<'_>, args: &[Bytes], end: End) -> Outcome {
 
 /// Removes up to `count` members at one end, and returns them with their scores, outermost first.
 pub(super) fn take(slot: &mut Slot<'_>, end: End, count: usize) -> Outcome<Vec<(Reply, Reply)>> {
-    let (limit, set) = (slot.limit(), slot.edit::<SortedSet>()?);
+    let limit = slot.limit();
+    let set = slot.edit::<SortedSet>()?;
     let ranks = end.range(count, set.len());
     let pairs = limit.items(set, ranks.clone())?.map(SortedSet::pair);
     let pairs = pairs.map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));
@@ -180,8 +182,11 @@ pub(super) fn zscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     fn printed((member, score): (Bytes, f64)) -> (Bytes, Option<Bytes>) {
         (member, Some(scanned_score(score).into()))
     }
-    scan(slot, args, |set: &SortedSet, page| match page.is_whole(set.by_member()) {
-        true => (set.iter().map(SortedSet::pair).map(printed).collect(), 0),
-        false => page.of(set.by_member(), |item| printed(SortedSet::pair_by_member(item))),
+    scan(slot, args, |set: &SortedSet, page| {
+        if page.is_whole(set.by_member()) {
+            (set.iter().map(SortedSet::pair).map(printed).collect(), 0)
+        } else {
+            page.of(set.by_member(), |item| printed(SortedSet::pair_by_member(item)))
+        }
     })
 }

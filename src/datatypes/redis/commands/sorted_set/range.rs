@@ -59,7 +59,8 @@ impl Cut<&[u8]> {
             Self::After(member) => (member, b"\0"),
             Self::End => return set.len(),
         };
-        let (bound, mut pairs) = ([member, suffix].concat(), set.iter().map(SortedSet::pair));
+        let bound = [member, suffix].concat();
+        let mut pairs = set.iter().map(SortedSet::pair);
         match (pairs.next(), pairs.next_back()) {
             (Some((_, first)), Some((_, last))) if first == last => {
                 set.rank(&[&score_key(first).to_be_bytes(), &bound[..]].concat())
@@ -86,7 +87,8 @@ impl<'a> Selection<'a> {
 
     /// Returns the selected ranks.
     fn ranks(&self, slot: &mut Slot<'_>) -> Outcome<Range<usize>> {
-        let (set, mut steps) = (slot.read::<SortedSet>()?, 0);
+        let set = slot.read::<SortedSet>()?;
+        let mut steps = 0;
         let (start, end) = match self {
             Self::Ranks(start, stop) => return Ok(index_range(*start, *stop, set.len())),
             Self::Scores(min, max) => (min.rank(set), max.rank(set)),
@@ -167,7 +169,7 @@ pub(in crate::datatypes::redis::commands) fn zrevrangebylex(slot: &mut Slot<'_>,
 }
 
 pub(in crate::datatypes::redis::commands) fn zrangestore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (members, _) = select(slot.select(&args[1])?, &args[2..], (None, None), false)?;
+    let (members, _) = select(slot.select(&args[1])?, &args[2..], None, None, false)?;
     let set: SortedSet = members.into_iter().collect();
     let count = Reply::count(set.len());
     slot.spend(set.len() * STEPS_PER_MEMBER)?;
@@ -175,7 +177,7 @@ pub(in crate::datatypes::redis::commands) fn zrangestore(slot: &mut Slot<'_>, ar
 }
 
 fn list(slot: &mut Slot<'_>, args: &[Bytes], by: Option<By>, is_reversed: Option<bool>) -> Outcome {
-    let (members, with_scores) = select(slot, args, (by, is_reversed), true)?;
+    let (members, with_scores) = select(slot, args, by, is_reversed, true)?;
     Ok(members_reply(members.into_iter(), with_scores))
 }
 
@@ -184,10 +186,13 @@ fn list(slot: &mut Slot<'_>, args: &[Bytes], by: Option<By>, is_reversed: Option
 fn select(
     slot: &mut Slot<'_>,
     args: &[Bytes],
-    (mut by, mut is_reversed): (Option<By>, Option<bool>),
+    mut by: Option<By>,
+    mut is_reversed: Option<bool>,
     allows_scores: bool,
 ) -> Outcome<(Vec<(Bytes, f64)>, bool)> {
-    let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
+    let mut with_scores = false;
+    let mut offset = 0;
+    let mut limit = -1;
     let mut options = &args[2..];
     while let [option, rest @ ..] = options {
         options = rest;
@@ -202,7 +207,8 @@ fn select(
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
+    let by = by.unwrap_or(By::Rank);
+    let is_reversed = is_reversed.unwrap_or(false);
     if by == By::Rank && limit != -1 {
         let message = "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
         return Err(CommandError::Invalid(message));
@@ -212,7 +218,8 @@ fn select(
     }
     let (min, max) = if is_reversed && by != By::Rank { (&args[1], &args[0]) } else { (&args[0], &args[1]) };
     let mut ranks = Selection::parse(by, min, max)?.ranks(slot)?;
-    let (max_reply, set) = (slot.limit(), slot.read::<SortedSet>()?);
+    let max_reply = slot.limit();
+    let set = slot.read::<SortedSet>()?;
     if by == By::Rank {
         offset = 0;
         if is_reversed {

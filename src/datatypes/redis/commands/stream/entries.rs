@@ -120,7 +120,8 @@ impl NewId {
 
 pub(in crate::datatypes::redis::commands) fn xadd(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (options, rest) = Options::parse(args, true)?;
-    let (id, fields) = (rest.first().map(|id| NewId::parse(id)).transpose()?, rest.get(1..).unwrap_or_default());
+    let id = rest.first().map(|id| NewId::parse(id)).transpose()?;
+    let fields = rest.get(1..).unwrap_or_default();
     options.check(true)?;
     let id = id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)).ok_or(CommandError::Arity("xadd"))?;
     if id == NewId::Exactly(StreamId::MIN) {
@@ -130,7 +131,8 @@ pub(in crate::datatypes::redis::commands) fn xadd(slot: &mut Slot<'_>, args: &[B
     if options.needs_stream && !slot.exists() {
         return Ok(Reply::Null);
     }
-    let (id, stream) = (id.after(state.last_id, slot.now.0)?, slot.edit::<Stream>()?);
+    let id = id.after(state.last_id, slot.now.0)?;
+    let stream = slot.edit::<Stream>()?;
     stream.set_state(StreamState { last_id: id, entries_added: state.entries_added.saturating_add(1), ..state });
     stream.append(id, fields);
     options.trim(stream);
@@ -153,14 +155,14 @@ pub(in crate::datatypes::redis::commands) fn xlen(slot: &mut Slot<'_>, _: &[Byte
 }
 
 pub(in crate::datatypes::redis::commands) fn xrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    range(slot, (parse_start(&args[0])?, parse_end(&args[1])?), &args[2..], End::First)
+    range(slot, parse_start(&args[0])?, parse_end(&args[1])?, &args[2..], End::First)
 }
 
 pub(in crate::datatypes::redis::commands) fn xrevrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    range(slot, (parse_start(&args[1])?, parse_end(&args[0])?), &args[2..], End::Last)
+    range(slot, parse_start(&args[1])?, parse_end(&args[0])?, &args[2..], End::Last)
 }
 
-fn range(slot: &mut Slot<'_>, (first, last): (StreamId, StreamId), options: &[Bytes], from: End) -> Outcome {
+fn range(slot: &mut Slot<'_>, first: StreamId, last: StreamId, options: &[Bytes], from: End) -> Outcome {
     let mut count = usize::MAX;
     for option in options.chunks(2) {
         match option {
@@ -168,7 +170,8 @@ fn range(slot: &mut Slot<'_>, (first, last): (StreamId, StreamId), options: &[By
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (limit, stream) = (slot.limit(), slot.read::<Stream>()?);
+    let limit = slot.limit();
+    let stream = slot.read::<Stream>()?;
     if count == 0 && !stream.is_empty() {
         return Ok(Reply::NullArray);
     }
@@ -183,14 +186,17 @@ pub(in crate::datatypes::redis::commands) fn xdel(slot: &mut Slot<'_>, ids: &[By
     if stream.is_empty() {
         return Ok(Reply::Integer(0));
     }
-    let (mut ids, state) = (ids.iter().map(|id| parse_id(id)).collect::<Outcome<Vec<_>>>()?, stream.state());
+    let mut ids = ids.iter().map(|id| parse_id(id)).collect::<Outcome<Vec<_>>>()?;
+    let state = stream.state();
     ids.retain(|id| stream.delete_entry(*id));
     stream.set_state(StreamState { max_deleted_id: ids.iter().copied().fold(state.max_deleted_id, Ord::max), ..state });
     Ok(Reply::count(ids.len()))
 }
 
 pub(in crate::datatypes::redis::commands) fn xsetid(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (last_id, mut added, mut deleted) = (parse_id(&args[0])?, None, StreamId::MIN);
+    let last_id = parse_id(&args[0])?;
+    let mut added = None;
+    let mut deleted = StreamId::MIN;
     for option in args[1..].chunks(2) {
         match (&*Keyword::of(&option[0]), option.get(1)) {
             (b"entriesadded", Some(count)) => added = Some(not_negative(count, "entries_added must be positive")?),

@@ -38,8 +38,11 @@ impl Subcommand {
 }
 
 pub(in crate::datatypes::redis::commands) fn xgroup(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (subcommand, now) = (Subcommand::parse(args)?, slot.now.0);
-    let (mut options, mut makes_stream, mut entries_read) = (args.get(4..).unwrap_or_default(), false, None);
+    let subcommand = Subcommand::parse(args)?;
+    let now = slot.now.0;
+    let mut options = args.get(4..).unwrap_or_default();
+    let mut makes_stream = false;
+    let mut entries_read = None;
     while let [option, rest @ ..] = options {
         options = match (&*Keyword::of(option), rest) {
             (b"mkstream", _) if subcommand == Subcommand::Create => {
@@ -55,7 +58,8 @@ pub(in crate::datatypes::redis::commands) fn xgroup(slot: &mut Slot<'_>, args: &
             _ => return Err(CommandError::Syntax),
         };
     }
-    let (key, group) = (&args[1], &args[2]);
+    let key = &args[1];
+    let group = &args[2];
     let stream = slot.select(key)?.edit::<Stream>()?;
     if stream.is_empty() && !makes_stream {
         return Err(CommandError::Invalid(
@@ -63,7 +67,8 @@ pub(in crate::datatypes::redis::commands) fn xgroup(slot: &mut Slot<'_>, args: &
              option to create an empty stream automatically.",
         ));
     }
-    let (exists, state) = (stream.group(group).is_some(), stream.state());
+    let exists = stream.group(group).is_some();
+    let state = stream.state();
     match subcommand {
         Subcommand::Destroy => {
             if exists {

@@ -17,7 +17,9 @@ const MIN_ROW_BYTES: usize = 32;
 type Fields = Vec<(&'static str, Reply)>;
 
 pub(in crate::datatypes::redis::commands) fn xinfo(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (subcommand, now, limit) = (Keyword::of(&args[0]), slot.now.0, slot.limit());
+    let subcommand = Keyword::of(&args[0]);
+    let now = slot.now.0;
+    let limit = slot.limit();
     match (&*subcommand, args.len()) {
         (b"stream", 2..) | (b"groups", 2) | (b"consumers", 3) => {}
         _ => return Err(CommandError::Subcommand("xinfo", "STREAM, GROUPS and CONSUMERS")),
@@ -26,7 +28,9 @@ pub(in crate::datatypes::redis::commands) fn xinfo(slot: &mut Slot<'_>, args: &[
         Some(slot.select(&args[1])?.read::<Stream>()?).filter(|stream| !stream.is_empty()).ok_or(NO_SUCH_KEY)?;
     let is = |arg: &Bytes, word: &[u8]| &*Keyword::of(arg) == word;
     match (&*subcommand, &args[2..]) {
-        (b"groups", _) => Ok(Reply::Array(stream.groups().map(|group| group_summary(stream, group)).collect())),
+        (b"groups", _) => {
+            Ok(Reply::Array(stream.groups().map(|(name, group)| group_summary(stream, name, group)).collect()))
+        }
         (b"consumers", [group]) => {
             stream.group(group).ok_or_else(|| CommandError::NoGroup { key: name(&args[1]), group: name(group) })?;
             let describe = |(name, Consumer { seen_at, pending })| {
@@ -78,8 +82,9 @@ fn progress(stream: &Stream, Group { last_delivered_id, entries_read }: Group) -
     ]
 }
 
-fn group_summary(stream: &Stream, (name, group): (Bytes, Group)) -> Reply {
-    let (consumers, pending) = (stream.consumers(&name).len(), stream.pending(&name, ALL_IDS).len());
+fn group_summary(stream: &Stream, name: Bytes, group: Group) -> Reply {
+    let consumers = stream.consumers(&name).len();
+    let pending = stream.pending(&name, ALL_IDS).len();
     let first =
         [("name", Reply::Bulk(name)), ("consumers", Reply::count(consumers)), ("pending", Reply::count(pending))];
     Reply::fields(first.into_iter().chain(progress(stream, group)))
@@ -89,13 +94,15 @@ fn in_full(stream: &Stream, count: usize, mut limit: Limit) -> Outcome {
     let all = stream.entries();
     limit.deduct(stream.groups().len() * MIN_ROW_BYTES)?;
     let entries = limit.items(stream, all.start..all.start + all.len().min(count))?.map(entry_reply).collect();
-    let groups =
-        stream.groups().map(|group| group_in_full(stream, group, count, &mut limit)).collect::<Outcome<_>>()?;
+    let groups = stream
+        .groups()
+        .map(|(name, group)| group_in_full(stream, name, group, count, &mut limit))
+        .collect::<Outcome<_>>()?;
     let rest = [("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))];
     Ok(Reply::fields(stream_fields(stream).into_iter().chain(rest)))
 }
 
-fn group_in_full(stream: &Stream, (name, group): (Bytes, Group), count: usize, limit: &mut Limit) -> Outcome {
+fn group_in_full(stream: &Stream, name: Bytes, group: Group, count: usize, limit: &mut Limit) -> Outcome {
     let listed = stream.pending(&name, ALL_IDS).take(count);
     limit.deduct((listed.len() + stream.consumers(&name).len()) * MIN_ROW_BYTES)?;
     for (_, consumer) in stream.consumers(&name) {

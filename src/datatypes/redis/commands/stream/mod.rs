@@ -78,7 +78,9 @@ fn has_gap_from(stream: &Stream, id: StreamId) -> bool {
 
 /// Returns the number of entries that were ever added up to `id`, if the stream's state tells it.
 fn entries_up_to(stream: &Stream, id: StreamId) -> Option<u64> {
-    let (state, first, len) = (stream.state(), stream.first_id(), stream.entries().len() as u64);
+    let state = stream.state();
+    let first = stream.first_id();
+    let len = stream.entries().len() as u64;
     if state.entries_added == 0 || id == state.last_id || (len == 0 && id < state.last_id) {
         return Some(state.entries_added);
     }

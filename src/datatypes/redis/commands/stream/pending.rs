@@ -27,7 +27,8 @@ fn is_idle(pending: &Pending, min_idle: i64, now: u64) -> bool {
 }
 
 pub(in crate::datatypes::redis::commands) fn xack(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (group, stream) = (&args[0], slot.edit::<Stream>()?);
+    let group = &args[0];
+    let stream = slot.edit::<Stream>()?;
     if stream.group(group).is_none() {
         return Ok(Reply::Integer(0));
     }
@@ -36,7 +37,10 @@ pub(in crate::datatypes::redis::commands) fn xack(slot: &mut Slot<'_>, args: &[B
 }
 
 pub(in crate::datatypes::redis::commands) fn xpending(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (key, group, now, limit) = (&args[0], &args[1], slot.now.0, slot.limit());
+    let key = &args[0];
+    let group = &args[1];
+    let now = slot.now.0;
+    let limit = slot.limit();
     let (min_idle, query) = match &args[2..] {
         [] => (0, None),
         rest if !(3..=6).contains(&rest.len()) => return Err(CommandError::Syntax),
@@ -94,7 +98,8 @@ struct Claim<'a> {
 impl<'a> Claim<'a> {
     /// Selects the key. `args` begins with the key, the group and the consumer.
     fn new(slot: &mut Slot<'_>, args: &'a [Bytes]) -> Outcome<Self> {
-        let (now, limit) = (slot.now.0, slot.select(&args[0])?.limit());
+        let now = slot.now.0;
+        let limit = slot.select(&args[0])?.limit();
         Ok(Self {
             group: &args[1],
             consumer: &args[2],
@@ -109,7 +114,8 @@ impl<'a> Claim<'a> {
     /// Takes over an entry that exists, and returns its reply.
     fn take(&mut self, stream: &mut Stream, entry: crate::datatypes::btree::Item, deliveries: u64) -> Outcome {
         let deliveries = self.deliveries.unwrap_or(deliveries.saturating_add((!self.only_ids).into()));
-        let (id, consumer) = (StreamId::of(&entry), self.consumer.clone());
+        let id = StreamId::of(&entry);
+        let consumer = self.consumer.clone();
         stream.assign(self.group, id, Pending { consumer, delivered_at: self.delivered_at, deliveries });
         stream.update_consumer(self.group, self.consumer, |consumer| consumer.seen_at = self.now);
         let reply = if self.only_ids { id_reply(id) } else { entry_reply(entry) };
@@ -118,14 +124,17 @@ impl<'a> Claim<'a> {
 }
 
 pub(in crate::datatypes::redis::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (key, now) = (&args[0], slot.now.0);
+    let key = &args[0];
+    let now = slot.now.0;
     let mut claim = Claim::new(slot, args)?;
     slot.spend(args.len() * steps_per_assignment(claim.group, claim.consumer))?;
     let stream = slot.edit::<Stream>()?;
     let mut group: Group = stream.group(claim.group).ok_or_else(|| no_key_or_group(key, claim.group))?;
     let min_idle = millis(&args[3], "Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<_> = args[4..].iter().map_while(|id| parse_id(id).ok()).collect();
-    let (mut options, mut forces, mut last_id) = (args[4 + ids.len()..].iter(), false, StreamId::MIN);
+    let mut options = args[4 + ids.len()..].iter();
+    let mut forces = false;
+    let mut last_id = StreamId::MIN;
     let in_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
     while let Some(option) = options.next() {
         let unknown = || CommandError::UnknownClaimOption(name(option));
@@ -162,11 +171,13 @@ pub(in crate::datatypes::redis::commands) fn xclaim(slot: &mut Slot<'_>, args: &
 }
 
 pub(in crate::datatypes::redis::commands) fn xautoclaim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let (key, now) = (&args[0], slot.now.0);
+    let key = &args[0];
+    let now = slot.now.0;
     let mut claim = Claim::new(slot, args)?;
-    let (min_idle, start) =
-        (millis(&args[3], "Invalid min-idle-time argument for XAUTOCLAIM")?, parse_start(&args[4])?);
-    let (mut options, mut count) = (args[5..].iter(), 100);
+    let min_idle = millis(&args[3], "Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let start = parse_start(&args[4])?;
+    let mut options = args[5..].iter();
+    let mut count = 100;
     while let Some(option) = options.next() {
         match &*Keyword::of(option) {
             b"count" => count = positive(option_value(&mut options)?, "COUNT must be > 0")?,
@@ -174,14 +185,17 @@ pub(in crate::datatypes::redis::commands) fn xautoclaim(slot: &mut Slot<'_>, arg
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (stream, attempts) = (slot.read::<Stream>()?, count.saturating_mul(ATTEMPTS_PER_CLAIM));
+    let stream = slot.read::<Stream>()?;
+    let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
     stream.group(claim.group).ok_or_else(|| no_key_or_group(key, claim.group))?;
     let later = stream.pending(claim.group, (start, StreamId::MAX)).len();
     slot.spend(later.min(attempts) * steps_per_assignment(claim.group, claim.consumer))?;
     let stream = slot.edit::<Stream>()?;
     let candidates: Vec<_> =
         stream.pending(claim.group, (start, StreamId::MAX)).take(attempts.saturating_add(1)).collect();
-    let (mut candidates, mut claimed, mut deleted) = (candidates.into_iter(), Vec::new(), Vec::new());
+    let mut candidates = candidates.into_iter();
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
     for (id, pending) in candidates.by_ref().take(attempts) {
         match stream.entry(id) {
             None => deleted.extend(stream.acknowledge(claim.group, id).then(|| id_reply(id))),

@@ -113,14 +113,17 @@ impl<'a> ReadRequest<'a> {
         // Selecting all keys first lets a transaction load them together.
         self.keys.iter().try_for_each(|key| slot.select(key).map(drop))?;
         let positions = self.keys.iter().zip(self.ids).map(|(key, id)| self.position(slot, key, id));
-        let (positions, mut replies, mut bytes) = (positions.collect::<Outcome<Vec<_>>>()?, Vec::new(), 0);
+        let positions = positions.collect::<Outcome<Vec<_>>>()?;
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         for (key, position) in self.keys.iter().zip(positions) {
             slot.select(key)?;
             let (entries, is_history) = match (self.reader, position) {
-                (Some(reader), Some(after)) => (self.history(slot, reader, after)?, true),
-                (Some(reader), None) => (self.deliver(slot, reader)?, false),
+                (Some((group, consumer)), Some(after)) => (self.history(slot, group, consumer, after)?, true),
+                (Some((group, consumer)), None) => (self.deliver(slot, group, consumer)?, false),
                 (None, after) => {
-                    let (limit, stream) = (slot.limit(), slot.read::<Stream>()?);
+                    let limit = slot.limit();
+                    let stream = slot.read::<Stream>()?;
                     let entries = limit.items(stream, self.entries_after(stream, after.unwrap_or_default()))?;
                     (entries.map(entry_reply).collect(), false)
                 }
@@ -140,8 +143,9 @@ impl<'a> ReadRequest<'a> {
     }
 
     /// Returns the entries that no consumer of the group has received, and makes them pending.
-    fn deliver(&self, slot: &mut Slot<'_>, (name, consumer): (&Bytes, &Bytes)) -> Outcome<Vec<Reply>> {
-        let (now, stream) = (slot.now.0, slot.read::<Stream>()?);
+    fn deliver(&self, slot: &mut Slot<'_>, name: &Bytes, consumer: &Bytes) -> Outcome<Vec<Reply>> {
+        let now = slot.now.0;
+        let stream = slot.read::<Stream>()?;
         let Some(mut group) = stream.group(name) else { return Ok(Vec::new()) };
         let mut due = self.entries_after(stream, group.last_delivered_id);
         due.end = due.end.min(due.start + MAX_DELIVERED.div_ceil(self.keys.len()));
@@ -167,13 +171,10 @@ impl<'a> ReadRequest<'a> {
     }
 
     /// Returns the consumer's pending entries, and counts that as another delivery.
-    fn history(
-        &self,
-        slot: &mut Slot<'_>,
-        (group, consumer): (&Bytes, &Bytes),
-        after: StreamId,
-    ) -> Outcome<Vec<Reply>> {
-        let (now, mut limit, stream) = (slot.now.0, slot.limit(), slot.read::<Stream>()?);
+    fn history(&self, slot: &mut Slot<'_>, group: &Bytes, consumer: &Bytes, after: StreamId) -> Outcome<Vec<Reply>> {
+        let now = slot.now.0;
+        let mut limit = slot.limit();
+        let stream = slot.read::<Stream>()?;
         let owned = stream.consumer(group, consumer).map_or(0, |consumer| consumer.pending as usize);
         let wanted = owned.min(self.count.unwrap_or(usize::MAX));
         let first = after.next().filter(|_| wanted > 0);

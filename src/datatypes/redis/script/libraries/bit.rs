@@ -32,7 +32,8 @@ pub(super) fn fill(library: &Library<'_>) -> mlua::Result<()> {
     fold("bor", |a, b| a | b)?;
     fold("bxor", |a, b| a ^ b)?;
     library.add("tohex", |_, _, (a, digits): (f64, Option<f64>)| {
-        let (a, digits) = (bits(a), digits.map_or(8, |digits| bits(digits) as i32));
+        let a = bits(a);
+        let digits = digits.map_or(8, |digits| bits(digits) as i32);
         let mut text = if digits < 0 { format!("{a:08X}") } else { format!("{a:08x}") };
         Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))
     })

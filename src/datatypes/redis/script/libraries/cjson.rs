@@ -137,7 +137,9 @@ impl Parser<'_> {
     }
 
     fn table(&mut self, is_object: bool, depth: usize) -> mlua::Result<Table> {
-        let (table, close, mut count) = (self.lua.create_table()?, if is_object { "}" } else { "]" }, 0);
+        let table = self.lua.create_table()?;
+        let close = if is_object { "}" } else { "]" };
+        let mut count = 0;
         self.at += 1;
         while !self.accept(close) {
             if count > 0 && !self.accept(",") {

@@ -39,7 +39,7 @@ fn put_sized(out: &mut Vec<u8>, number: i128, markers: &[(u8, usize)]) {
     }
 }
 
-fn put_length(out: &mut Vec<u8>, len: usize, (short, limit): (u8, usize), markers: &[(u8, usize)]) {
+fn put_length(out: &mut Vec<u8>, len: usize, short: u8, limit: usize, markers: &[(u8, usize)]) {
     if len < limit { out.push(short | len as u8) } else { put_sized(out, len as i128, markers) }
 }
 
@@ -62,16 +62,16 @@ fn pack(value: &Value, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> mlua::
         (Value::String(text), _) => {
             let text = text.as_bytes();
             spend_on_bytes(meter, text.len())?;
-            put_length(out, text.len(), (0xa0, 32), &[(0xd9, 1), (0xda, 2), (0xdb, 4)]);
+            put_length(out, text.len(), 0xa0, 32, &[(0xd9, 1), (0xda, 2), (0xdb, 4)]);
             out.extend(&*text);
         }
         (Value::Table(table), _) if depth < NIL_DEPTH => match shape(table, meter)? {
             (count, greatest) if greatest == Some(count) => {
-                put_length(out, count, (0x90, 16), &[(0xdc, 2), (0xdd, 4)]);
+                put_length(out, count, 0x90, 16, &[(0xdc, 2), (0xdd, 4)]);
                 (1..=count).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, meter, out))?;
             }
             (count, _) => {
-                put_length(out, count, (0x80, 16), &[(0xde, 2), (0xdf, 4)]);
+                put_length(out, count, 0x80, 16, &[(0xde, 2), (0xdf, 4)]);
                 table
                     .for_each(|key, value| [key, value].iter().try_for_each(|own| pack(own, depth + 1, meter, out)))?;
             }
@@ -85,7 +85,8 @@ fn pack(value: &Value, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> mlua::
 fn unpack(lua: &Lua, meter: &Meter, data: &LuaString, offset: usize, limit: usize) -> mlua::Result<(i64, MultiValue)> {
     let data = data.as_bytes();
     let Some(rest) = data.get(offset..) else { return fail("Start offset is greater than input length.") };
-    let (mut reader, mut values) = (Reader { lua, meter, rest }, MultiValue::new());
+    let mut reader = Reader { lua, meter, rest };
+    let mut values = MultiValue::new();
     while !reader.rest.is_empty() && values.len() < limit {
         if values.len() == MAX_RESULTS {
             return fail("too many return values at once; use unpack_one or unpack_limit instead.");
@@ -138,7 +139,8 @@ impl<'a> Reader<'a> {
                 Value::String(self.lua.create_string(text)?)
             }
             0x80..=0x9f | 0xdc..=0xdf if depth < MAX_DEPTH => {
-                let (table, is_map) = (self.lua.create_table()?, matches!(marker, 0x80..=0x8f | 0xde | 0xdf));
+                let table = self.lua.create_table()?;
+                let is_map = matches!(marker, 0x80..=0x8f | 0xde | 0xdf);
                 for index in 1..=len {
                     let key = if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };
                     table.raw_set(key, self.value(depth + 1)?)?;

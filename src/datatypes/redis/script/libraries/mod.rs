@@ -63,10 +63,12 @@ fn spend_on_bytes(meter: &Meter, len: usize) -> mlua::Result<()> {
 
 /// Returns the number of a table's entries, and its greatest key if all keys are positive integers.
 fn shape(table: &Table, meter: &Meter) -> mlua::Result<(usize, Option<usize>)> {
-    let (mut count, mut greatest) = (0, Some(0));
+    let mut count = 0;
+    let mut greatest = Some(0);
     table.for_each(|key: Value, _: Value| {
         let index = number_of(&key).filter(|number| *number >= 1.0 && number.fract() == 0.0);
-        (count, greatest) = (count + 1, greatest.zip(index).map(|(greatest, index)| (index as usize).max(greatest)));
+        count += 1;
+        greatest = greatest.zip(index).map(|(greatest, index)| (index as usize).max(greatest));
         meter.spend(STEPS_PER_VALUE)
     })?;
     Ok((count, greatest))

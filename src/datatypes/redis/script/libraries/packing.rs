@@ -39,7 +39,9 @@ fn parse(format: &LuaString, meter: &Meter) -> mlua::Result<Vec<Field>> {
         return fail("the format is too long");
     }
     meter.spend(format.len() * STEPS_PER_VALUE)?;
-    let (mut fields, mut is_big_endian, mut max_alignment) = (Vec::new(), false, 1);
+    let mut fields = Vec::new();
+    let mut is_big_endian = false;
+    let mut max_alignment = 1;
     for option in format.chunk_by(|_, next| next.is_ascii_digit()) {
         let number = String::from_utf8_lossy(&option[1..]).parse::<u32>().ok().map(|number| number as usize);
         let integer = if option[0].is_ascii_lowercase() { Kind::Signed } else { Kind::Unsigned };
@@ -82,7 +84,8 @@ pub(super) fn fill(library: &Library<'_>) -> mlua::Result<()> {
 }
 
 fn pack(lua: &Lua, meter: &Meter, (format, mut values): (LuaString, MultiValue)) -> mlua::Result<LuaString> {
-    let (mut out, mut next) = (Vec::new(), || values.pop_front().unwrap_or(Value::Nil));
+    let mut out = Vec::new();
+    let mut next = || values.pop_front().unwrap_or(Value::Nil);
     for field in parse(&format, meter)? {
         out.resize(out.len().next_multiple_of(field.alignment), 0);
         match field.kind {
@@ -110,7 +113,8 @@ fn unpack(
     meter: &Meter,
     (format, data, start): (LuaString, LuaString, Option<usize>),
 ) -> mlua::Result<MultiValue> {
-    let (data, mut values) = (data.as_bytes(), MultiValue::new());
+    let data = data.as_bytes();
+    let mut values = MultiValue::new();
     let Some(mut at) = start.unwrap_or(1).checked_sub(1).filter(|at| *at <= data.len()) else {
         return fail("offset must be 1 or greater, and within the data");
     };

@@ -32,7 +32,9 @@ impl Replica {
     ) -> Result<Vec<Merged>, ReplicaError> {
         let thread_of = |partition: PartitionId| partition.0 as usize % self.inner.queues.len();
         let mut loaded_by_thread = vec![VecDeque::new(); self.inner.queues.len()];
-        let (mut page, mut bytes, mut jobs) = (Vec::with_capacity(keys.len()), 0, 0);
+        let mut page = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
+        let mut jobs = 0;
         for (index, (partition, key, entry)) in keys.iter().enumerate() {
             let loaded = &mut loaded_by_thread[thread_of(*partition)];
             if wanted.lacks_record(entry) && loaded.is_empty() {
@@ -44,7 +46,8 @@ impl Replica {
                     wanted.lacks_record(entry) && thread_of(*other) == thread_of(*partition)
                 });
                 let next = deferred.take(SCANNED / READ_COSTS).map(|(partition, key, _)| (*partition, key.clone()));
-                let (next, wanted) = (next.collect(), wanted.clone());
+                let next = next.collect();
+                let wanted = wanted.clone();
                 *loaded = self.run(*partition, move |shard| shard.load_list_entries(next, &wanted)).await?;
                 jobs += 1;
             }

@@ -65,8 +65,10 @@ impl NextKeys {
     /// Records the index keys that follow `after`, as they are in storage.
     pub(super) fn record(
         &self,
-        (partition, stored_prefix): (PartitionId, Bytes),
-        (wanted, after): (&LocalListQuery, &Bytes),
+        partition: PartitionId,
+        stored_prefix: Bytes,
+        wanted: &LocalListQuery,
+        after: &Bytes,
         keys: &[Bytes],
         is_complete: bool,
     ) {

@@ -49,10 +49,8 @@ impl RangeQuery {
     pub(super) fn stored_bounds(&self, stored_prefix: &[u8], after: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
         let stored = |key: &[u8]| self.stored_key(stored_prefix, key);
         let last = (!after.is_empty()).then(|| stored(&self.range.key_at(after.clone())));
-        let (above_last, below_last) = match self.range.reverse {
-            false => (last.map(|last| [&last[..], &[0]].concat()), None),
-            true => (None, last),
-        };
+        let (above_last, below_last) =
+            if self.range.reverse { (None, last) } else { (last.map(|last| [&last[..], &[0]].concat()), None) };
         let from = stored((&self.prefix).max(&self.range.start)).max(above_last.unwrap_or_default());
         let ends = [prefix_end(stored_prefix), self.range.end.as_deref().map(stored), below_last];
         (from, ends.into_iter().flatten().min())

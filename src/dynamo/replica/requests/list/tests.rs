@@ -135,12 +135,14 @@ async fn listing_skips_long_tombstone_runs_and_stops_at_deadline() {
 
 #[tokio::test]
 async fn small_pages_skip_partitions_and_miss_no_write_between_pages() {
-    let (node, mut ahead) = (start_replica(&disk()), BTreeSet::new());
+    let node = start_replica(&disk());
+    let mut ahead = BTreeSet::new();
     for key in (0..100).map(|number| format!("k{number:02}")) {
         node.put(&key, "v").await;
         ahead.insert(key);
     }
-    let (mut query, mut skipped) = (list_query("", "", 2), 0);
+    let mut query = list_query("", "", 2);
+    let mut skipped = 0;
     for page in 0.. {
         let mut read = all();
         node.replica.inner.next_keys.narrow(&mut read, &query);

@@ -80,9 +80,10 @@ impl Replica {
         };
         let due = self.due_keys(partition, &after, MAX_RECORDS_PER_JOB, is_due).await?;
         let DueKeys { selected, skipped } = due.items;
-        let mut found = match selected.is_empty() {
-            true => GcCandidates::default(),
-            false => self.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?,
+        let mut found = if selected.is_empty() {
+            GcCandidates::default()
+        } else {
+            self.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?
         };
         found.next = found.next.or(due.next);
         if is_expiry_row(&after) {

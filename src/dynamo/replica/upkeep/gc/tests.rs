@@ -35,7 +35,9 @@ impl TestReplica {
         object: &Object,
         epoch: Epoch,
     ) -> Result<bool, ReplicaError> {
-        let (place, record, rules) = (place(key), encode_object(object), MergeRules::default());
+        let place = place(key);
+        let record = encode_object(object);
+        let rules = MergeRules::default();
         self.replica.merge(MergeRequest { place, record, rules, class: 3, flush: false, cause, epoch }).await
     }
 
@@ -165,7 +167,8 @@ async fn write_after_mark_keeps_its_context_when_tombstone_is_dropped() {
 
 #[tokio::test]
 async fn new_store_imports_collected_dots_but_no_marked_round() {
-    let (old, new) = (start_replica(&disk()), start_replica(&disk()));
+    let old = start_replica(&disk());
+    let new = start_replica(&disk());
     let partition = place("k").partition;
     let value = old.put("k", "v").await;
     let deleted = old.delete("k").await;
@@ -192,7 +195,8 @@ async fn new_store_imports_collected_dots_but_no_marked_round() {
 
 #[tokio::test]
 async fn write_after_gc_state_import_is_newer_than_client_context() {
-    let (old, new) = (start_replica(&disk()), start_replica(&disk()));
+    let old = start_replica(&disk());
+    let new = start_replica(&disk());
     let partition = place("k").partition;
     let value = old.put("k", "v").await.object;
     // The delete comes from a node whose clock is ahead.
@@ -244,7 +248,8 @@ async fn gained_partition_rejects_data_read_before_the_layout() {
 
 #[tokio::test]
 async fn rolled_back_replica_resets_its_partition() {
-    let (whole, behind) = (start_replica(&disk()), start_replica(&disk()));
+    let whole = start_replica(&disk());
+    let behind = start_replica(&disk());
     let partition = place("k").partition;
     let value = behind.put("k", "v").await;
     whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
@@ -292,7 +297,8 @@ async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
     let value = behind.put("k", "v").await;
     whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
     whole.delete("k").await;
-    let (partition, round) = (place("k").partition, whole.round(&["k"], 1, Vec::new()));
+    let partition = place("k").partition;
+    let round = whole.round(&["k"], 1, Vec::new());
     whole.mark_round("k", &round).await.unwrap();
     whole.replica.seal(partition, round.id()).await.unwrap().unwrap();
     whole.replica.drop_round(partition, round.id()).await.unwrap().unwrap();
@@ -303,8 +309,10 @@ async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
 async fn reset_rejects_stale_epochs_before_deleting_data() {
     for broken in ["nothing", bugs::RESET_ACCEPTS_SEALED_EPOCHS] {
         let node = start_with_bug(&disk(), broken);
-        let (partition, (transfer, sealed)) = (place("k").partition, miss_gc_round(&node).await);
-        let (replica, refused) = (node.replica.clone(), Arc::new(AtomicBool::new(false)));
+        let partition = place("k").partition;
+        let (transfer, sealed) = miss_gc_round(&node).await;
+        let replica = node.replica.clone();
+        let refused = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&refused);
         // Called for each key just before it is deleted.
         let shared: BucketFn<bool> = Arc::new(move |_| {
@@ -421,7 +429,8 @@ async fn rollback_detection_uses_ownership_start_not_newest_layout() {
 
 #[tokio::test]
 async fn replica_marks_missing_key_only_if_it_does_not_own_the_bucket() {
-    let (owner, other) = (start_replica(&disk()), start_replica(&disk()));
+    let owner = start_replica(&disk());
+    let other = start_replica(&disk());
     let partition = place("k").partition;
     owner.put("k", "v").await;
     owner.delete("k").await;

@@ -20,7 +20,8 @@ pub(in crate::protocol::ring) fn store(number: u128) -> StoreId {
 }
 
 pub(in crate::protocol::ring) fn founded(numbers: &[u128]) -> Chain {
-    let (grid, settings) = (Grid::new(4).unwrap(), BucketSettings::default());
+    let grid = Grid::new(4).unwrap();
+    let settings = BucketSettings::default();
     Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, members(numbers)).unwrap())
 }
 
@@ -119,7 +120,8 @@ fn new_members_are_not_voters() {
 
 #[test]
 fn merging_a_forked_history_fails_without_changes() {
-    let (mut mine, theirs) = (chain(&[&[1, 2, 3], &[1, 2, 3, 4]]), chain(&[&[1, 2, 3], &[1, 2, 3, 5]]));
+    let mut mine = chain(&[&[1, 2, 3], &[1, 2, 3, 4]]);
+    let theirs = chain(&[&[1, 2, 3], &[1, 2, 3, 5]]);
     let before = mine.clone();
     assert_eq!(mine.merge(&theirs), Err(ChainError::Fork { version: 2 }));
     assert_eq!(mine, before);

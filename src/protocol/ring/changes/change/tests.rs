@@ -121,7 +121,8 @@ fn leaving_member_owns_nothing_and_is_a_transfer_source() {
     assert_eq!(listed, stores(&[1, 3, 4]));
     chain.push(next).unwrap();
     assert!(chain.removed_stores().is_empty());
-    let (mut trackers, me) = (Trackers::default(), store(4));
+    let mut trackers = Trackers::default();
+    let me = store(4);
     trackers.set_own(me, &Tracker { ack: 2, ..Tracker::default() });
     let gains = ChainView { chain: &chain, trackers: &trackers, me }.pending_transfers(&FinishedTransfers::default());
     assert!(!gains.is_empty() && gains.iter().all(|gain| gain.sources.contains(&store(2))));
@@ -161,7 +162,8 @@ fn leave_can_be_aborted_or_the_leaving_member_skipped() {
 fn abort_restores_a_leaving_region() {
     let mut all = members(&[1, 2, 3, 4]);
     all[3].region = "us".into();
-    let (grid, settings) = (crate::protocol::ring::Grid::new(4).unwrap(), BucketSettings::default());
+    let grid = crate::protocol::ring::Grid::new(4).unwrap();
+    let settings = BucketSettings::default();
     let mut chain = Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, all).unwrap());
     let next = leave(&chain, &stores(&[4])).unwrap();
     assert_eq!(next.regions().collect::<Vec<_>>(), ["home"]);

@@ -86,7 +86,8 @@ fn ack_and_sync_ack_respect_in_flight_writes_and_pledges() {
 #[test]
 fn change_reports_pending_members_and_steps() {
     let chain = chain(&[&[1, 2, 3], &[1, 2, 3, 4]]);
-    let (done, synced) = (tracker(2, [2], 2), tracker(2, [2], 1));
+    let done = tracker(2, [2], 2);
+    let synced = tracker(2, [2], 1);
     let waits = |rows: &[(u128, Tracker)]| {
         let trackers = table(rows);
         let view = ChainView { chain: &chain, trackers: &trackers, me: store(1) };
@@ -133,9 +134,11 @@ proptest! {
             trackers.set_own(store(1), &own);
             trackers
         };
-        let (before, after) = (with(&known), with(&[known, news].concat()));
+        let before = with(&known);
+        let after = with(&[known, news].concat());
         let view = |trackers| ChainView { chain: &chain, trackers, me: store(1) };
-        let (before, after) = (view(&before), view(&after));
+        let before = view(&before);
+        let after = view(&after);
         prop_assert!(before.read_layout().version() <= after.read_layout().version());
         prop_assert!(before.may_drop_before() <= after.may_drop_before());
         prop_assert!(before.may_sync_ack(pledged) <= after.may_sync_ack(pledged));

@@ -53,10 +53,12 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
     };
     let mut later = view.chain.live().windows(2).filter(|pair| pair[0].version() >= version);
     let replaced_by = later.find(replaces).map(|pair| pair[1].version());
-    match complete {
-        true if follows() => LayoutChangeStage::Running,
-        true => LayoutChangeStage::Done,
-        false => replaced_by.map_or(LayoutChangeStage::Running, LayoutChangeStage::Superseded),
+    if !complete {
+        replaced_by.map_or(LayoutChangeStage::Running, LayoutChangeStage::Superseded)
+    } else if follows() {
+        LayoutChangeStage::Running
+    } else {
+        LayoutChangeStage::Done
     }
 }
 
@@ -64,7 +66,8 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
 #[must_use]
 pub fn steps(view: ChainView<'_>) -> (usize, usize) {
     let newest = view.chain.newest();
-    let (version, total) = (newest.version(), 3 * newest.members().len());
+    let version = newest.version();
+    let total = 3 * newest.members().len();
     if view.is_complete() {
         return (total, total);
     }

@@ -144,7 +144,8 @@ impl PlanImpact {
         let mut gains = BTreeMap::<StoreId, (usize, Option<u64>)>::new();
         let mut moved = BTreeMap::<(Option<StoreId>, StoreId), usize>::new();
         for partition in next.grid().partitions() {
-            let (old, new) = (owners(newest, partition), owners(next, partition));
+            let old = owners(newest, partition);
+            let new = owners(next, partition);
             old.iter().for_each(|store| *before.entry(*store).or_default() += 1);
             new.iter().for_each(|store| *after.entry(*store).or_default() += 1);
             let mut lost = old.iter().filter(|store| !new.contains(store)).copied();
@@ -219,7 +220,8 @@ pub fn bucket_changes(before: &Layout, after: &Layout) -> Vec<(Bucket, BucketCha
         if now.is_configured() && !previous.is_configured() {
             changes.push(BucketChange::Configured);
         }
-        let (from, to) = (format_replica_counts(previous), format_replica_counts(now));
+        let from = format_replica_counts(previous);
+        let to = format_replica_counts(now);
         if from != to {
             changes.push(BucketChange::Replicas { from, to });
         }

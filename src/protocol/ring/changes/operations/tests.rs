@@ -21,8 +21,10 @@ struct Fixture {
 
 fn fixture_of(numbers: &[u128]) -> Fixture {
     let chain = founded(numbers);
-    let (down, ahead) = (Vec::new(), Vec::new());
-    let (trackers, me) = (Trackers::default(), numbers[0]);
+    let down = Vec::new();
+    let ahead = Vec::new();
+    let trackers = Trackers::default();
+    let me = numbers[0];
     Fixture { chain, trackers, me, down, ahead, silent: Vec::new(), candidates: Vec::new(), sized: true }
 }
 
@@ -39,7 +41,8 @@ impl Fixture {
         let up = |store_id: StoreId| !down.contains(&store_id);
         let bytes = |_| self.sized.then_some(1000);
         let silent = self.silent.iter().map(|number| store(*number)).collect();
-        let (candidates, unsynced) = (&self.candidates[..], &BTreeSet::new());
+        let candidates = &self.candidates[..];
+        let unsynced = &BTreeSet::new();
         let facts = PlanInputs { candidates, up: &up, knows: &has_reported, bytes: &bytes, unsynced, silent: &silent };
         operation(self.view(), &facts)
     }
@@ -125,8 +128,8 @@ fn several_changes_are_one_layout() {
         (0, row_for("n6").after, row_for("n6").after)
     );
     assert_eq!(row_for("n6").member.weight, 2);
-    let (moved, copied): (usize, usize) =
-        (plan.report.moved.iter().map(|moved| moved.partitions).sum(), plan.report.copied);
+    let moved: usize = plan.report.moved.iter().map(|moved| moved.partitions).sum();
+    let copied: usize = plan.report.copied;
     assert_eq!((moved, plan.report.bytes), (copied, Some(1000 * copied as u64)));
     assert_eq!(plan.risks, Risks::default());
     let zones: Vec<_> = plan.report.zones.iter().map(|zone| (zone.zone.as_str(), zone.members)).collect();
@@ -190,7 +193,8 @@ fn unavailability_needs_force_and_data_loss_needs_consent() {
     let mut fixture = fixture_of(&[1, 2, 3, 4]);
     fixture.candidates = members(&[5]);
     fixture.down = vec![3, 4];
-    let (force, all) = (Consent { force: true, ..Consent::default() }, Consent { force: true, accept_data_loss: true });
+    let all = Consent { force: true, accept_data_loss: true };
+    let force = Consent { force: true, ..Consent::default() };
     let grown = fixture.plan(&adds(&[5])).unwrap();
     assert!(matches!(grown.risks.allow(Consent::default()), Err(PlanError::TooThin(_))), "{:?}", grown.risks);
     assert_eq!(grown.risks.allow(force), Ok(()));
@@ -403,7 +407,8 @@ fn force_needs_a_lost_majority_and_an_up_to_date_survivor() {
     fixture.down = vec![1, 3, 4, 5];
     assert!(matches!(force(&fixture, &[3, 4, 5]), Err(PlanError::Unheard { .. })));
     let other = force(&fixture, &[1, 3, 4, 5]).unwrap().next;
-    let (mut one, mut two) = (fixture.chain.clone(), fixture.chain.clone());
+    let mut one = fixture.chain.clone();
+    let mut two = fixture.chain.clone();
     one.push(plan.next).unwrap();
     two.push(other).unwrap();
     assert_eq!(one.merge(&two), Err(ChainError::Fork { version: 2 }));

@@ -89,7 +89,8 @@ proptest! {
         let all: Vec<u128> = (1..6).chain(joins).collect();
         let chain = chain(&[&[1, 2, 3, 4, 5], &all]);
         let set = |numbers: &BTreeSet<u128>| numbers.iter().map(|number| store(*number)).collect::<BTreeSet<_>>();
-        let (gone, unsynced) = (set(&skipped), set(&unsynced));
+        let gone = set(&skipped);
+        let unsynced = set(&unsynced);
         let pledges: Vec<_> = all.iter().map(|number| (store(*number), sync_acked)).collect();
         let counted = if all.iter().all(|number| skipped.contains(number)) { 2 } else { sync_acked };
         let lost = chain.layouts()[..counted as usize].iter().any(|layout| {

@@ -110,7 +110,8 @@ fn owner_resyncs_after_changing_region() {
     let first = planner::initial_layout("test", grid, 5, BucketSettings::default(), members("eu")).unwrap();
     let mut chain = Chain::bootstrapped(first);
     chain.push(planner::plan(chain.newest(), members("us")).unwrap()).unwrap();
-    let (me, trackers) = (store(1), acked(1, 2));
+    let me = store(1);
+    let trackers = acked(1, 2);
     let view = ChainView { chain: &chain, trackers: &trackers, me };
     let gains = view.pending_transfers(&FinishedTransfers::default());
     let lists = |partition| [0, 1].map(|index| replicas_of(&chain.layouts()[index], partition, None));
@@ -188,7 +189,8 @@ proptest! {
         before in owners(), after in owners(),
         picks in proptest::collection::vec(any::<prop::sample::Index>(), 16), w in 1usize..6,
     ) {
-        let (older, newer) = (list(1, &before.0, &before.1), list(2, &after.0, &after.1));
+        let older = list(1, &before.0, &before.1);
+        let newer = list(2, &after.0, &after.1);
         let majority = |n: usize| n / 2 + 1;
         let pick = |from: Vec<StoreId>, count: usize| -> BTreeSet<StoreId> {
             let mut left = from;
@@ -219,7 +221,8 @@ proptest! {
             let stores = |at: &LayoutReplicaSet<'_>| -> Vec<StoreId> {
                 at.regions.iter().filter(|r| r.region == region).flat_map(|r| r.owners.clone()).collect()
             };
-            let (then, now) = (stores(&older), stores(&newer));
+            let then = stores(&older);
+            let now = stores(&newer);
             if !then.is_empty() && !now.is_empty() {
                 let acked = pick(then.clone(), majority(then.len()));
                 prop_assert!(without(&acked, &now) < majority(now.len()), "{region}: {older:?} {newer:?} {acked:?}");

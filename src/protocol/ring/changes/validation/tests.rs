@@ -78,7 +78,8 @@ fn removed_store_is_always_rejected() {
 #[test]
 fn read_needs_a_synced_owner_and_no_later_sync_ack() {
     let chain = chain_with_moved_replica();
-    let (none, synced) = (Tracker::default(), Tracker { ack: 3, synced: [3].into(), sync_ack: 2 });
+    let none = Tracker::default();
+    let synced = Tracker { ack: 3, synced: [3].into(), sync_ack: 2 };
     assert_eq!(read(&chain, 1, &none, 3, 2), Ok(2));
     assert_eq!(read(&chain, 1, &none, 3, 3), Ok(3), "it keeps what it had");
     assert_eq!(read(&chain, 4, &none, 3, 3), Err(LayoutRejectionReason::Syncing));
@@ -110,10 +111,12 @@ fn only_fallbacks_accept_hints_which_count_in_the_owners_layouts() {
     assert_eq!(hint(&chain, 3, 4, &[4], 1), Err(LayoutRejectionReason::NotLive));
     // Two live layouts with identical owners.
     let chain = crate::protocol::ring::changes::chain::tests::chain(&[&[1, 2, 3, 4, 5, 6], &[1, 2, 3, 4, 5, 6]]);
-    let (layout, owns) = (chain.newest(), |number: u128| replicas_of(chain.newest(), P, None).contains(store(number)));
+    let layout = chain.newest();
+    let owns = |number: u128| replicas_of(chain.newest(), P, None).contains(store(number));
     let is_fallback =
         |number: &u128| chain.fallback_stores(P, settings_of(layout, None)).any(|(_, one)| one == store(*number));
-    let (me, owner) = ((1..=6).find(is_fallback).unwrap(), (1..=6).find(|number| owns(*number)).unwrap());
+    let me = (1..=6).find(is_fallback).unwrap();
+    let owner = (1..=6).find(|number| owns(*number)).unwrap();
     assert_eq!(hint(&chain, me, 2, &[1, 2], owner), Ok(vec![1, 2]));
     assert_eq!(
         hint(&chain, me, 2, &[1], owner),
@@ -136,7 +139,8 @@ fn joiner_is_not_a_fallback_until_the_change_completes() {
         if complete {
             chain.drop_before(2);
         }
-        let (trackers, counted) = (Trackers::default(), if complete { &[2][..] } else { &[1, 2] });
+        let trackers = Trackers::default();
+        let counted = if complete { &[2][..] } else { &[1, 2] };
         for partition in &at {
             let owner = replicas_of(&newest, *partition, None).stores().next().unwrap();
             let view = ChainView { chain: &chain, trackers: &trackers, me: store(5) };

@@ -69,7 +69,8 @@ impl Placement<'_> {
     fn has_minimal_moves(&self) -> bool {
         (0..self.width).all(|n| {
             let mut previous = vec![0; self.shape.len()];
-            let (mut moved, mut lost) = (0, 0);
+            let mut moved = 0;
+            let mut lost = 0;
             for (list, old) in self.lists.chunks(self.width).zip(self.old.chunks(self.width)) {
                 moved += list[..=n].iter().filter(|owner| !old[..=n].contains(owner)).count();
                 for owner in &old[..=n] {
@@ -92,7 +93,8 @@ impl Placement<'_> {
             for end in start + 1..=self.width {
                 for partition in 0..self.shape.q {
                     let list = partition * self.width..(partition + 1) * self.width;
-                    let (now, old) = (&self.lists[list.clone()], &self.old[list]);
+                    let now = &self.lists[list.clone()];
+                    let old = &self.old[list];
                     let moved = (0..self.width).any(|n| !old[..=n].contains(&now[n]));
                     taken |= moved && self.improve(partition, start..end, sweep, owned);
                 }

@@ -161,7 +161,8 @@ proptest! {
         without.remove(gone.index(members.len()));
         let mut leaving = members.clone();
         leaving[gone.index(members.len())].weight = 0;
-        let (without, leaving) = (plan(&before, without).unwrap(), plan(&before, leaving).unwrap());
+        let without = plan(&before, without).unwrap();
+        let leaving = plan(&before, leaving).unwrap();
         let owners = |layout: &Layout| -> Vec<StoreId> {
             layout.spec().regions[0].owners.iter().map(|owner| layout.member(*owner).store).collect()
         };

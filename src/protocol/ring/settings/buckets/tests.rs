@@ -22,7 +22,8 @@ fn created(chain: &Chain, bucket: &str, n: u8) -> Layout {
 
 #[test]
 fn bucket_can_be_created_changed_purged_deleted_and_recreated() {
-    let (mut chain, b) = (founded(&[1, 2, 3]), name("b"));
+    let mut chain = founded(&[1, 2, 3]);
+    let b = name("b");
     assert!(!chain.newest().settings(&b).is_configured());
     chain.push(created(&chain, "b", 2)).unwrap();
     let first = chain.newest().settings(&b).clone();
@@ -83,7 +84,8 @@ fn bucket_changes_are_reported_by_name() {
 
 #[test]
 fn unconfigured_bucket_can_be_purged() {
-    let (mut chain, b) = (founded(&[1, 2, 3]), name("b"));
+    let mut chain = founded(&[1, 2, 3]);
+    let b = name("b");
     chain.push(purge(chain.newest(), &b).unwrap()).unwrap();
     let settings = chain.newest().settings(&b);
     assert!(settings.is_placeholder());
@@ -163,7 +165,8 @@ fn changing_n_adds_or_removes_replicas_without_moving_others() {
         assert_eq!(after.spec().regions, before.spec().regions, "the lists stay");
         for partition in after.grid().partitions() {
             let owners = |layout: &Layout| layout.preference_list("home", partition, layout.settings(&b));
-            let (old, new) = (owners(&before), owners(after));
+            let old = owners(&before);
+            let new = owners(after);
             assert_eq!(new.len(), usize::from(n));
             assert!(new.starts_with(&old) || old.starts_with(&new), "{old:?} {new:?}");
             assert_eq!(after.settings(&name("other")), before.settings(&name("other")));
@@ -173,7 +176,8 @@ fn changing_n_adds_or_removes_replicas_without_moving_others() {
 
 #[test]
 fn bucket_changes_overlap_and_abort_restores_n_but_not_generation() {
-    let (mut chain, b) = (founded(&[1, 2, 3]), name("b"));
+    let mut chain = founded(&[1, 2, 3]);
+    let b = name("b");
     chain.push(created(&chain, "b", 2)).unwrap();
     chain.drop_before(2);
     assert_eq!(classify_successor(&chain, true, &created(&chain, "b", 3)), Ok(SuccessorKind::Change));
@@ -191,7 +195,8 @@ fn bucket_changes_overlap_and_abort_restores_n_but_not_generation() {
 /// Creating or deleting a bucket can change its replica count, so both must be abortable.
 #[test]
 fn abort_restores_n_of_a_created_or_deleted_bucket() {
-    let (mut chain, b) = (founded(&[1, 2, 3, 4, 5]), name("b"));
+    let mut chain = founded(&[1, 2, 3, 4, 5]);
+    let b = name("b");
     chain.push(created(&chain, "b", 5)).unwrap();
     let reverted = abort(&chain, &[].into()).unwrap();
     assert_eq!(classify_successor(&chain, false, &reverted), Ok(SuccessorKind::Abort));
@@ -207,7 +212,8 @@ fn abort_restores_n_of_a_created_or_deleted_bucket() {
 
 #[test]
 fn successor_cannot_lower_a_bucket_generation() {
-    let (mut chain, b) = (founded(&[1, 2, 3]), name("b"));
+    let mut chain = founded(&[1, 2, 3]);
+    let b = name("b");
     chain.push(created(&chain, "b", 3)).unwrap();
     let gone = changed(&chain, |spec| drop(spec.buckets.remove(&b)));
     assert_eq!(chain.check_successor(&gone), Ok(()), "an entry at generation 0 may be dropped");
