@@ -77,11 +77,16 @@ pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String 
         let command = paint.dim("quorate hints");
         text += &format!("Hints: {} keys pending on this node for {}  {command}\n", waiting.keys, waiting.node);
     }
-    if status.attention.is_empty() {
+    let (notes, problems): (Vec<_>, Vec<_>) = status.attention.iter().partition(|item| item.is_note());
+    for note in notes {
+        text += &paint.wrapped(&format!("Note: {}", note.text), 2);
+        text.push('\n');
+    }
+    if problems.is_empty() {
         return text + "Nothing needs attention.\n";
     }
     text += &format!("{}\n", paint.bold("Needs attention"));
-    for item in &status.attention {
+    for item in problems {
         let code = paint.red(&item.code);
         let line = format!("{}: {}", item.code, item.text);
         // Wrap before colouring, so that escape sequences do not count toward the width.
@@ -110,7 +115,15 @@ fn change_line(change: &ChangeView, paint: OutputStyle) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::admin::HealthWarning;
     use crate::kv::admin::layouts::WaitView;
+
+    #[test]
+    fn note_needs_no_attention() {
+        let note = HealthWarning { code: "join_ends_downgrade".into(), text: "why".into(), command: String::new() };
+        let text = render(&Status { attention: vec![note], ..Status::default() }, false, OutputStyle::plain());
+        assert!(text.ends_with("Note: why\nNothing needs attention.\n"), "{text}");
+    }
 
     #[test]
     fn shows_latest_layout_change_during_and_after() {

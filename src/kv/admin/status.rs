@@ -177,6 +177,15 @@ pub struct HealthWarning {
     pub command: String,
 }
 
+impl HealthWarning {
+    pub(crate) const JOIN_ENDS_DOWNGRADE: &'static str = "join_ends_downgrade";
+
+    /// Returns whether this only informs the operator, so that the cluster still counts as healthy.
+    pub(crate) fn is_note(&self) -> bool {
+        self.code == Self::JOIN_ENDS_DOWNGRADE
+    }
+}
+
 /// A node's addresses, each as `host:port`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Addresses {

@@ -88,7 +88,7 @@ impl HealthCheck<'_> {
         {
             let text = "the next node that joins or is replaced rules out a downgrade to 0.5.0 or older; set \
                         node.auto_join = false on every member to prevent that, or cluster.min_format_version = 5 to accept it";
-            list.add("join_ends_downgrade", text);
+            list.add(HealthWarning::JOIN_ENDS_DOWNGRADE, text);
         }
     }
 

@@ -40,8 +40,7 @@ impl NodeView for Node {
         };
         let health = match self.services().state.join_state() {
             _ if self.services().state.is_draining() => "not_serving",
-            JoinState::Serving if attention.is_empty() => "ok",
-            JoinState::Serving => "degraded",
+            JoinState::Serving => health_while_serving(&attention),
             _ => "not_serving",
         };
         Status {
@@ -146,4 +145,20 @@ pub(crate) fn report_of(services: &NodeServices) -> NodeReport {
 
 fn health_warnings(services: &NodeServices, layout: Option<&Layout>) -> Vec<HealthWarning> {
     HealthCheck { node: &services.state, catalog: &services.catalog, layouts: &services.layouts }.warnings(layout)
+}
+
+fn health_while_serving(warnings: &[HealthWarning]) -> &'static str {
+    if warnings.iter().all(HealthWarning::is_note) { "ok" } else { "degraded" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_does_not_degrade_health() {
+        let warning = |code: &str| HealthWarning { code: code.into(), ..HealthWarning::default() };
+        assert_eq!(health_while_serving(&[warning("join_ends_downgrade")]), "ok");
+        assert_eq!(health_while_serving(&[warning("join_ends_downgrade"), warning("member_down")]), "degraded");
+    }
 }

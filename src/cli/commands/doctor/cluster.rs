@@ -176,22 +176,26 @@ fn check_security(probes: &[MemberProbe]) -> Vec<Finding> {
 
 /// Returns one finding per distinct health warning, naming the members that report it.
 fn check_health_warnings(answered: &[(&MemberProbe, &Status)]) -> Vec<Finding> {
-    let mut all: BTreeMap<(&str, &str, &str), Vec<&str>> = BTreeMap::new();
+    let mut all: BTreeMap<(bool, &str, &str, &str), Vec<&str>> = BTreeMap::new();
     for (probe, status) in answered {
         for item in &status.attention {
-            all.entry((&item.code, &item.text, &item.command)).or_default().push(&probe.name);
+            all.entry((item.is_note(), &item.code, &item.text, &item.command)).or_default().push(&probe.name);
         }
     }
     if all.is_empty() && !answered.is_empty() {
         return vec![Finding::ok("attention", "no health warnings")];
     }
-    let finding = |((code, text, command), by): ((&str, &str, &str), Vec<&str>)| {
+    let finding = |((is_note, code, text, command), by): ((bool, &str, &str, &str), Vec<&str>)| {
+        let text = format!("{code}: {text} (reported by {})", by.join(", "));
+        if is_note {
+            return Finding::note("attention", text, command);
+        }
         let next = match (code, command) {
             ("member_degraded", _) => "check the disk, CPU and network of that machine; `quorate top` shows the effect",
             (_, "") => "quorate status",
             _ => command,
         };
-        Finding::failed("attention", format!("{code}: {text} (reported by {})", by.join(", ")), next)
+        Finding::failed("attention", text, next)
     };
     all.into_iter().map(finding).collect()
 }
@@ -259,6 +263,13 @@ mod tests {
     fn failed_checks(probes: &[MemberProbe]) -> Vec<String> {
         let findings = check_members(probes).into_iter().filter(|finding| finding.verdict == Verdict::Failed);
         findings.map(|finding| format!("{}: {}", finding.check, finding.text)).collect()
+    }
+
+    #[test]
+    fn note_fails_no_check() {
+        let findings = check_members(&[probe("n1", env!("CARGO_PKG_VERSION"), 0.0, &["join_ends_downgrade"])]);
+        let finding = findings.iter().find(|finding| finding.check == "attention").unwrap();
+        assert_eq!(finding.verdict, Verdict::Note);
     }
 
     #[test]

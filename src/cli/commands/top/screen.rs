@@ -180,7 +180,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
     frame.render_widget(Table::new(levels.iter().map(row), widths).header(header(&names, 1)), by_level);
 
     let item = |item: &crate::kv::admin::HealthWarning| {
-        let code = Span::styled(format!("{}: ", item.code), colour(Color::Red));
+        let style = colour(if item.is_note() { Color::Yellow } else { Color::Red });
+        let code = Span::styled(format!("{}: ", item.code), style);
         Line::from(vec![code, Span::raw(item.text.clone())])
     };
     let describe = |(column, what): &(&str, &str)| Line::from(format!("{column:<16} {what}"));
