@@ -25,6 +25,9 @@ pub struct Placement {
     /// Excluded regions that keep their copies and receive writes until the layout change is complete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<String>,
+    /// A risk of these replica counts, as a message for people. Absent if there is none to report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Where a bucket's read and write quorums share a replica.
@@ -57,8 +60,23 @@ impl Placement {
             total: replicas.values().map(|count| u32::from(*count)).sum(),
             overlap: (!chain.newest().settings(bucket).kind().is_cache()).then(|| Overlap::of(&counts, rules)),
             leaving: leaving.map(|(region, _)| region.clone()).collect(),
+            warning: Self::warning_for(chain.newest(), bucket),
             replicas,
         }
+    }
+
+    /// Returns a warning if a fleet's store bucket specifies a single replica in some region.
+    pub(crate) fn warning_for(layout: &Layout, bucket: &Bucket) -> Option<String> {
+        let settings = layout.settings(bucket);
+        if layout.fleet().is_none() || settings.kind().is_cache() {
+            return None;
+        }
+        let region = layout.regions().find(|region| settings.n_in(region) == 1)?;
+        let place = if layout.regions().len() > 1 { format!("region {region}") } else { "this fleet".to_owned() };
+        Some(format!(
+            "bucket {bucket} has only one replica in {place}, so any crash there closes partitions of it until the data \
+             loss is accepted; give it three replicas, or use a cache"
+        ))
     }
 }
 

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tracing::warn;
+
 use super::caches::check_cache_spec;
 use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
@@ -17,7 +19,7 @@ use crate::dynamo::cluster::{
     EarlierTwin, ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError,
 };
 use crate::features::cache::parse_settings;
-use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
+use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::Bug;
@@ -279,6 +281,7 @@ impl BucketChanges {
             grouping::apply(&self.node, bucket, spec, newest, next).map(Some)
         });
         let decided = decided.await?;
+        log_placement_warning(decided.as_ref(), bucket);
         let layout = decided.clone().map_or_else(|| self.node.newest_layout(), Ok)?;
         let chained = layout.settings(bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
@@ -326,6 +329,13 @@ impl BucketChanges {
             }
         }
         Ok(Some((view, created)))
+    }
+}
+
+/// Logs the risk of a bucket's new layout, because `ensure` shows its caller no response.
+fn log_placement_warning(decided: Option<&Layout>, bucket: &Bucket) {
+    if let Some(warning) = decided.and_then(|layout| Placement::warning_for(layout, bucket)) {
+        warn!("{warning}");
     }
 }
 

@@ -163,6 +163,9 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
     let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
     exclusion_note(&before, &after).inspect(|text| note(text));
+    if let Some(text) = after.placement.as_ref().and_then(|placement| placement.warning.as_ref()) {
+        warn("warning:", text);
+    }
     let has_other_counts = before.view.n != after.view.n || before.view.regions != after.view.regions;
     if has_other_counts && !after.view.waits_for.is_empty() {
         note(

@@ -2,6 +2,7 @@
 
 use super::{Member, start_fleet};
 use crate::support::cpu;
+use crate::support::process::{quorate, stderr};
 use crate::support::server::Server;
 use crate::support::wait::until;
 
@@ -41,6 +42,25 @@ async fn durable_write_is_rejected() {
         assert!(error["detail"].as_str().unwrap().contains("durable"), "{error}");
     }
     member.http("GET", "/v1/kv/orders/1", "").await.expect(404);
+}
+
+#[tokio::test]
+async fn store_bucket_with_one_replica_is_created_with_a_warning() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let member = start_fleet(1, root.path(), &[]).await.remove(0);
+    for (bucket, settings, warns) in
+        [("single", r#"{"n": 1}"#, true), ("usual", "{}", false), ("pages", r#"{"n": 1, "role": "cache"}"#, false)]
+    {
+        let created = member.http("PUT", &format!("/v1/buckets/{bucket}"), settings).await.expect_json(201);
+        assert_eq!(created["placement"]["warning"].is_string(), warns, "{created}");
+    }
+    until("the warning is logged", async || member.server.log().contains("bucket single has only one replica")).await;
+
+    let endpoint = format!("http://{}", member.server.client_address());
+    let output = quorate(["bucket", "set", "orders", "n=1", "--endpoint", &endpoint]).output().unwrap();
+    let printed = stderr(&output);
+    assert!(output.status.success() && printed.contains("warning: bucket orders has only one replica"), "{printed}");
 }
 
 #[tokio::test]
