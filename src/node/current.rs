@@ -115,3 +115,18 @@ impl Node {
         }
     }
 }
+
+#[cfg(test)]
+#[cfg(feature = "sim")]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reload_does_not_keep_the_services_past_a_rejoin() {
+        let node = Node::builder().ephemeral(true).peer_listen("127.0.0.1:0").start().await.unwrap();
+        node.wait_until_serving().await;
+        node.reloader().reload_tokens();
+        assert!(matches!(&node.inner, CurrentServices::Replaceable(slot) if slot.lent.get().is_none()));
+        node.shutdown().await.unwrap();
+    }
+}

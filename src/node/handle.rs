@@ -269,8 +269,8 @@ impl Node {
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn reloader(&self) -> &super::lifecycle::reconfigure::Reloader {
-        &self.lend_services().reloader
+    pub(crate) fn reloader(&self) -> super::lifecycle::reconfigure::Reloader {
+        self.services().reloader.clone()
     }
 
     #[cfg(feature = "cli")]

@@ -40,15 +40,16 @@ impl Config {
 }
 
 /// The service that applies new settings, certificates and tokens to a running node.
+#[derive(Clone)]
 pub(crate) struct Reloader {
     node: Arc<NodeState>,
     /// Serializes configuration changes.
-    reconfiguring: Mutex<()>,
+    reconfiguring: Arc<Mutex<()>>,
 }
 
 impl Reloader {
     pub(crate) fn new(node: &Arc<NodeState>) -> Self {
-        Self { node: Arc::clone(node), reconfiguring: Mutex::default() }
+        Self { node: Arc::clone(node), reconfiguring: Arc::default() }
     }
 
     pub(crate) fn reconfigure(&self, wanted: &Config) -> Result<(), ConfigError> {
