@@ -156,3 +156,31 @@ def test_it_sets_keeps_and_removes_guard_rails(cluster, key, nothing):
     ensure(**removal)
     assert not view(cluster, key).keys() & rails.keys()
     assert ensure(**removal) == []
+
+
+def test_reset_restores_only_the_named_defaults(cluster, key):
+    def ensure(**settings):
+        return ensure_through(lambda request: request.forward(cluster.endpoints[0]), key, **settings)
+
+    settings = {"r": "one", "ttl": 60, "sloppy": True, "changes": True, "max_value": 9, "max_rate": 500}
+    defaults = view(cluster, key)
+    ensure(w="all", regions={"default": 3}, **settings)
+    assert ensure(r=None) == ensure(r="one", reset=["r"]) == []
+    ensure(reset=[*settings, "regions.default"])
+    after = view(cluster, key)
+    assert after["w"] == "all"
+    for name in [*settings, "regions"]:
+        assert after.get(name) == defaults.get(name), name
+    assert ensure(reset=[*settings, "regions"]) == []
+    for invalid in ["ttl", ["tll"], ["mode"], [1]]:
+        with pytest.raises((TypeError, ValueError), match="reset"):
+            ensure(reset=invalid)
+
+
+def test_a_cache_forgets_a_setting_that_was_reset(cluster, key):
+    with Client(cluster.endpoints[0], timeout=30) as client:
+        cache = client.bucket(key)
+        cache.ensure(role="cache", ttl=90, ttl_jitter=7)
+        cache.ensure(reset=["ttl_jitter"])
+        assert view(cluster, key)["ttl_jitter"] != 7
+        assert cache._core.cache.ensured == {"role": "cache", "ttl": 90}

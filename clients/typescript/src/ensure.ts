@@ -13,7 +13,7 @@ import { type Core, decodeSettings } from './core.js';
 import type { Reply } from './decode.js';
 import { isOutage, NotAppliedError, RequestError, UnknownOutcomeError } from './errors.js';
 import { formatJson } from './json.js';
-import type { BucketSettings, CallOptions } from './options.js';
+import type { BucketSettings, CallOptions, ResettableSetting } from './options.js';
 import { backoff, checkDuration, formatDuration, parseDuration, sleep } from './time.js';
 
 const DEFAULT_TIMEOUT_MS = 30_000;
@@ -24,6 +24,31 @@ const SIZE_UNITS = new Map(
 );
 /** The values that remove the guard rails. A node keeps one that is omitted or null, and omits one that is not set. */
 const NO_GUARD_RAILS = new Map(Object.entries({ max_rate: 0, max_bytes: 0, protected: false }));
+/** The value that resets each setting. Most are reset by omitting them. */
+const RESET_VALUES: Record<ResettableSetting, unknown> = {
+  n: undefined,
+  regions: undefined,
+  onlyListedRegions: false,
+  r: undefined,
+  w: undefined,
+  blindWrites: undefined,
+  sloppy: undefined,
+  changes: false,
+  ttlMs: undefined,
+  maxValue: undefined,
+  maxSiblings: undefined,
+  maxObject: undefined,
+  maxRate: 0,
+  maxBytes: 0,
+  protected: false,
+  origin: undefined,
+  backing: undefined,
+  staleWhileRevalidateMs: undefined,
+  staleIfErrorMs: undefined,
+  negativeTtlMs: undefined,
+  ttlJitter: undefined,
+  originTimeoutMs: undefined,
+};
 const READ_ONLY = [
   'bucket',
   'configured',
@@ -73,14 +98,42 @@ function comparable(name: string, value: unknown): unknown {
   if (DURATIONS.includes(name)) return typeof value === 'string' && value !== 'never' ? parseDuration(value) : null;
   if (SIZES.includes(name) && typeof value === 'string') return parseSize(value);
   if (SIZES.includes(name) || NO_GUARD_RAILS.has(name)) return value ?? NO_GUARD_RAILS.get(name);
-  if (name === 'changes' || name === 'only_listed_regions') return value ?? false;
-  return name === 'r' || name === 'w' ? String(value) : JSON.stringify(value);
+  if (name === 'changes' || name === 'only_listed_regions' || name === 'sloppy') return value ?? false;
+  return name === 'r' || name === 'w' ? String(value) : JSON.stringify(value ?? null);
 }
 
 /** Returns the settings that a bucket does not inherit. */
 function ownSettings(view: View): WireSettings {
   const isOwn = (name: string) => view.configured && !READ_ONLY.includes(name) && !view.defaults.includes(name);
   return Object.fromEntries(Object.entries(view).filter(([name]) => isOwn(name)));
+}
+
+/** Separates the settings that get a value from those to reset. */
+function split({ reset, ...values }: BucketSettings): { given: [string, unknown][]; reset: string[] } {
+  if (!Array.isArray(reset ?? [])) throw new TypeError(`reset must be an array of setting names, got ${typeof reset}`);
+  const names = (reset ?? []).map(String);
+  for (const name of names) {
+    if (Object.hasOwn(RESET_VALUES, name) || name.startsWith('regions.')) continue;
+    const resettable = Object.keys(RESET_VALUES).join(', ');
+    throw new TypeError(`cannot reset ${name}; expected regions.NAME or one of ${resettable}`);
+  }
+  const entries = Object.entries<unknown>(values);
+  for (const [option, value] of entries) if (value === null && NO_GUARD_RAILS.has(wireName(option))) names.push(option);
+  return { given: entries.filter(([, value]) => value !== undefined && value !== null), reset: names };
+}
+
+/** Resets some of a bucket's own settings, and then adds the named ones. `nameOf` spells an option as `own` does. */
+function merge(own: WireSettings, reset: string[], named: WireSettings, nameOf = wireName): WireSettings {
+  const kept = { ...own };
+  const names = reset.map(nameOf);
+  for (const [option, value] of Object.entries(RESET_VALUES)) {
+    const name = nameOf(option);
+    if (names.includes(name) && name in own) kept[name] = value;
+  }
+  const merged = { ...kept, ...named };
+  const regions = Object.entries(kept.regions ?? {}).filter(([region]) => !reset.includes(`regions.${region}`));
+  if (own.regions ?? named.regions) merged.regions = { ...Object.fromEntries(regions), ...named.regions };
+  return merged;
 }
 
 export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
@@ -96,10 +149,8 @@ export async function ensure<T>(core: Core<T>, settings: BucketSettings, options
 
 function remember<T>(core: Core<T>, settings: BucketSettings): void {
   const { cache } = core;
-  const isNamed = ([option, value]: [string, unknown]) =>
-    value !== undefined && (value !== null || NO_GUARD_RAILS.has(wireName(option)));
-  const regions = settings.regions && { regions: { ...cache.ensured.regions, ...settings.regions } };
-  cache.ensured = { ...cache.ensured, ...Object.fromEntries(Object.entries(settings).filter(isNamed)), ...regions };
+  const { given, reset } = split(settings);
+  cache.ensured = merge({ ...cache.ensured }, reset, Object.fromEntries(given), (option) => option);
   // Concurrent callers share a restore, so it has neither the signal nor the trace of one.
   const background = core.derive(core.codec, { timeoutMs: core.defaults.timeoutMs }).inBackground();
   let running: Promise<void> | undefined;
@@ -121,10 +172,8 @@ async function restore<T>(core: Core<T>): Promise<void> {
 }
 
 async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
-  const given = Object.entries(settings).filter(([, value]) => value !== undefined && value !== null);
+  const { given, reset } = split(settings);
   const named: WireSettings = Object.fromEntries(given.map(encode));
-  const nulls = Object.entries(settings).flatMap(([option, value]) => (value === null ? [wireName(option)] : []));
-  const removed = nulls.filter((name) => NO_GUARD_RAILS.has(name));
   const { timeoutMs = DEFAULT_TIMEOUT_MS } = checked(options, CALL);
   const deadline = performance.now() + checkDuration('timeoutMs', timeoutMs);
   const timeLeft = () => Math.max(deadline - performance.now(), 1);
@@ -143,13 +192,11 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
     const { etag, own, generation } = await core.call(read, decode, { timeoutMs: readTimeoutMs, signal });
     // Another client has deleted the bucket since the write, and a second write would undo that.
     if (!etag && generation > writtenGeneration) return false;
-    const merged = { ...own, ...named };
-    for (const name of removed) if (name in own) merged[name] = NO_GUARD_RAILS.get(name);
-    if (named.regions) merged.regions = { ...own.regions, ...named.regions };
+    const merged = merge(own, reset, named);
     // The node would ignore any other.
     if (own.only_listed_regions && merged.only_listed_regions) merged.n = 0;
     const holds = (name: string) => comparable(name, own[name]) === comparable(name, merged[name]);
-    if (etag && [...Object.keys(named), ...removed].every(holds)) return false;
+    if (etag && [...Object.keys(named), ...reset.map(wireName), 'regions'].every(holds)) return false;
     const before = JSON.stringify(own);
     if (replaced.filter((earlier) => earlier === before).length >= MAX_FUTILE_WRITES) return false;
     const headers = etag ? { 'if-match': `"${etag}"` } : { 'if-none-match': '*' };

@@ -180,7 +180,14 @@ export interface BucketSettings {
   negativeTtlMs?: number;
   ttlJitter?: number;
   originTimeoutMs?: number;
+  /** The settings that return to their defaults, such as `['ttlMs', 'regions.eu']`. */
+  reset?: readonly (ResettableSetting | `regions.${string}`)[];
 }
+
+export type ResettableSetting = Exclude<
+  keyof BucketSettings,
+  'mode' | 'role' | 'groupBy' | 'ignoreUnreachable' | 'reset'
+>;
 
 export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };
 

@@ -154,3 +154,22 @@ test('ensure sets, keeps and removes guard rails', async () => {
     assert.deepEqual(await ensure(removal), []);
   }
 });
+
+test('reset restores only the named defaults', async () => {
+  const name = randomUUID();
+  const ensure = (settings: BucketSettings) => ensureThrough(({ forward }) => forward(), name, settings);
+  const defaults = await view(name);
+  await ensure({ w: 'all', regions: { default: 3 }, r: 'one', ttlMs: 60_000, changes: true, maxValue: 9, maxRate: 50 });
+  assert.deepEqual(await ensure({ r: 'one', reset: ['r'] }), []);
+  const reset = ['r', 'ttlMs', 'changes', 'maxValue', 'maxRate'] as const;
+  await ensure({ reset: [...reset, 'regions.default'] });
+  const after = await view(name);
+  assert.equal(after.w, 'all');
+  for (const setting of ['r', 'ttl', 'changes', 'max_value', 'max_rate', 'regions']) {
+    assert.deepEqual(after[setting], defaults[setting], setting);
+  }
+  assert.deepEqual(await ensure({ reset: [...reset, 'regions', 'sloppy'] }), []);
+  for (const invalid of ['ttlMs', ['ttl'], ['mode'], [1]]) {
+    await assert.rejects(ensure({ reset: invalid as never }), /TypeError: .*reset/);
+  }
+});

@@ -11,7 +11,7 @@ keep cached values permanently and could then not become a cache. The client the
 import random
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from fractions import Fraction
 from functools import partial
 from typing import Any, Literal, TypedDict, cast
@@ -33,6 +33,8 @@ _SIZE_UNITS = {"b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12}
 _SIZE_UNITS |= {"kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40}
 # The values that remove the guard rails. A node keeps one that is omitted or null, and omits one that is not set.
 _NO_GUARD_RAILS = {"max_rate": 0, "max_bytes": 0, "protected": False}
+_KEPT_IF_OMITTED = _NO_GUARD_RAILS | {"changes": False, "only_listed_regions": False}
+_NOT_RESETTABLE = ("mode", "role", "group_by", "ignore_unreachable", "reset")
 _READ_ONLY = (
     "bucket",
     "configured",
@@ -85,6 +87,33 @@ class BucketSettings(TypedDict, total=False):
     origin_timeout: Duration
     ignore_unreachable: bool
     """Whether to create the bucket although unreachable members may have keys that it would hide. Not stored."""
+    reset: Collection[str]
+    """The settings that return to their defaults, such as `["ttl", "regions.eu"]`."""
+
+
+def _names_to_reset(settings: Mapping[str, Any]) -> set[str]:
+    names = settings.get("reset") or ()
+    if isinstance(names, str) or not isinstance(names, Collection) or not all(isinstance(n, str) for n in names):
+        raise TypeError(f"reset must be a list of setting names, got {names!r}")
+    resettable = [name for name in BucketSettings.__annotations__ if name not in _NOT_RESETTABLE]
+    for name in names:
+        if name not in resettable and not name.startswith("regions."):
+            raise ValueError(f"cannot reset {name!r}; expected regions.NAME or one of {', '.join(resettable)}")
+    return {*names, *(name for name in _NO_GUARD_RAILS if name in settings and settings[name] is None)}
+
+
+def _merge(own: Document, reset: set[str], named: Document) -> Document:
+    """Resets some of a bucket's own settings, and then adds the named ones."""
+    kept = {name: value for name, value in own.items() if name not in reset}
+    merged = kept | {name: off for name, off in _KEPT_IF_OMITTED.items() if name in reset and name in own} | named
+    if "regions" in own or "regions" in named:
+        regions = {region: n for region, n in kept.get("regions", {}).items() if f"regions.{region}" not in reset}
+        merged["regions"] = {**regions, **named.get("regions", {})}
+    return merged
+
+
+def _named(settings: BucketSettings) -> Document:
+    return {name: value for name, value in settings.items() if value is not None and name != "reset"}
 
 
 def _encode(name: str, value: Any) -> Any:
@@ -111,7 +140,7 @@ def _comparable(name: str, value: Any) -> Any:
         return _parse_size(value)
     if name in _NO_GUARD_RAILS and value is None:
         return _NO_GUARD_RAILS[name]
-    if name in ("changes", "only_listed_regions"):
+    if name in ("changes", "only_listed_regions", "sloppy"):
         return value or False
     return str(value) if name in ("r", "w") else value
 
@@ -136,10 +165,7 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
 
 def _remember(bucket: BucketCore[Any], settings: BucketSettings) -> None:
     cache = bucket.cache
-    named: dict[str, Any] = {n: value for n, value in settings.items() if value is not None or n in _NO_GUARD_RAILS}
-    if "regions" in named:
-        named["regions"] = {**cache.ensured.get("regions", {}), **named["regions"]}
-    cache.ensured = cache.ensured | named
+    cache.ensured = _merge(cache.ensured, _names_to_reset(settings), _named(settings))
     cache.restore = partial(_restore, bucket) if cache.ensured.get("role") == "cache" else None
 
 
@@ -172,8 +198,8 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
     def time_left() -> float:
         return max(deadline - time.monotonic(), 0.001)
 
-    named = {name: _encode(name, value) for name, value in settings.items() if value is not None}
-    removed = {name for name, value in settings.items() if value is None and name in _NO_GUARD_RAILS}
+    named = {name: _encode(name, value) for name, value in _named(settings).items()}
+    reset = _names_to_reset(settings)
     deadline = time.monotonic() + wire.seconds("timeout", timeout)
     read_timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     path = f"/v1/buckets/{bucket.name}"
@@ -188,12 +214,10 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
             # Another client has deleted the bucket since the write, and a second write would undo that.
             if replaced and not etag and generation > written_generation:
                 return
-            merged = own | named | {name: _NO_GUARD_RAILS[name] for name in removed & own.keys()}
-            if "regions" in named:
-                merged["regions"] = {**own.get("regions", {}), **named["regions"]}
+            merged = _merge(own, reset, named)
             if own.get("only_listed_regions") and merged["only_listed_regions"]:
                 merged["n"] = 0  # The node would ignore any other.
-            names = (named.keys() | removed) - {"ignore_unreachable"}
+            names = {*named, *reset, "regions"} - {"ignore_unreachable"}
             holds = all(_comparable(name, own.get(name)) == _comparable(name, merged.get(name)) for name in names)
             if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
                 return
