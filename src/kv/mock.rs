@@ -28,7 +28,7 @@ use crate::kv::{
 };
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::{
-    Dot, MergeRules, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
+    Dot, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
 };
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::BucketKind;
@@ -89,6 +89,18 @@ struct State {
     log: changes::MockLog,
 }
 
+impl State {
+    /// Keeps only the latest of the siblings that were written before the bucket became `lww`.
+    fn resolve_siblings(&mut self, bucket: &Bucket) {
+        let rules = self.buckets.merge_rules(bucket);
+        for (_, object) in self.objects.iter_mut().chain(&mut self.lagging).filter(|(id, _)| id.bucket == *bucket) {
+            if let Some(resolved) = object.resolved_by_lww(&rules) {
+                *object = resolved;
+            }
+        }
+    }
+}
+
 /// An in-memory [`Kv`] for tests.
 #[derive(Debug)]
 pub struct MockKv {
@@ -125,7 +137,7 @@ impl MockKv {
     }
 
     /// Returns a handle to a bucket. Of the settings given to [`BucketHandle::configure`], the mock applies the levels,
-    /// the TTL, `backing`, `changes` and `mode=linearizable`.
+    /// the TTL, `backing`, `changes` and `mode`.
     pub fn open_bucket(self: &Arc<Self>, name: &str) -> Result<BucketHandle, HandleError> {
         BucketHandle::new(Arc::clone(self), name)
     }
@@ -184,7 +196,8 @@ impl MockKv {
     /// Merges a state into an object, as repair would.
     pub fn merge(&self, id: ObjectId, other: &Object) {
         let mut state = self.state();
-        state.objects.entry(id.clone()).or_default().merge(other, &MergeRules::default());
+        let rules = state.buckets.merge_rules(&id.bucket);
+        state.objects.entry(id.clone()).or_default().merge(other, &rules);
         state.log.record(id);
     }
 
@@ -282,8 +295,8 @@ impl MockKv {
             None => Supersedes::Tombstones,
         };
         let local = state.objects.get(id).cloned().unwrap_or_default();
-        let window = MergeRules::default().idempotency_window;
-        let find = |id| local.recent().find(id, state.wall, window).copied();
+        let rules = state.buckets.merge_rules(&id.bucket);
+        let find = |id| local.recent().find(id, state.wall, rules.idempotency_window).copied();
         if let Some((found, fingerprint)) = request.and_then(|(id, fingerprint)| Some((find(id)?, fingerprint))) {
             if found.fingerprint != fingerprint {
                 let detail = "this Idempotency-Key was used for another request; use a new key";
@@ -297,14 +310,7 @@ impl MockKv {
         let default_ttl = state.buckets.ttl(&id.bucket).filter(|_| value.is_some());
         let mut payload = payload_of(value, wall);
         payload.expires_at = expires_at.or(options.ttl.within(default_ttl).map(|time| wall + time));
-        let minted = write(
-            &local,
-            Write { payload, supersedes, request },
-            ACTOR,
-            reading,
-            Stamp::default(),
-            &MergeRules::default(),
-        );
+        let minted = write(&local, Write { payload, supersedes, request }, ACTOR, reading, Stamp::default(), &rules);
         if minted.object.siblings().len() > self.rules.max_siblings {
             let detail =
                 format!("the object has {} siblings: read them, then write with their context", local.siblings().len());
@@ -380,14 +386,16 @@ impl Kv for MockKv {
     }
 
     fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        Box::pin(async move { self.state().buckets.defaults(&bucket) })
+        Box::pin(async move { self.state().buckets.defaults(&bucket, self.rules.reject_blind) })
     }
 
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let mut state = self.state();
             let has_data = state.objects.keys().any(|id| id.bucket == bucket);
-            state.buckets.configure(bucket, settings, has_data)
+            state.buckets.configure(bucket.clone(), settings, has_data)?;
+            state.resolve_siblings(&bucket);
+            Ok(())
         })
     }
 
@@ -580,6 +588,29 @@ mod tests {
         assert_eq!(read.siblings.len(), 2);
         assert!(read.siblings[0].dot.stamp > read.siblings[1].dot.stamp);
         assert_eq!(put(&kv, "3", Some(read.context)).unwrap().sibling_count, 1);
+    }
+
+    #[tokio::test]
+    async fn lww_bucket_keeps_only_the_latest_write() {
+        let kv = Arc::new(MockKv::default());
+        let bucket = kv.open_bucket("b").unwrap().json::<u32>();
+        let stale = put(&kv, "1", None).unwrap().context;
+        put(&kv, "2", None).unwrap();
+        bucket.ensure(serde_json::json!({"mode": "lww"})).await.unwrap();
+        assert_eq!(bucket.siblings("k").await.unwrap(), [2]);
+        assert_eq!(put(&kv, "3", None).unwrap().sibling_count, 1);
+        assert_eq!(put(&kv, "4", stale).unwrap().sibling_count, 1);
+
+        let payload = payload_of(Some(Value::from("0".to_owned())), START);
+        let older = Write { payload, supersedes: Supersedes::Seen, request: None };
+        let older = write(&Object::new(), older, ActorId(1), Stamp::at(START), Stamp::default(), &Default::default());
+        kv.merge(id("k"), &older.object);
+        assert_eq!(bucket.siblings("k").await.unwrap(), [4]);
+
+        let calls = kv.calls();
+        bucket.put("k", &5).await.unwrap();
+        assert_eq!(kv.calls(), calls + 1, "a put needs no read");
+        assert!(bucket.ensure(serde_json::json!({"mode": "siblings"})).await.is_err());
     }
 
     #[test]

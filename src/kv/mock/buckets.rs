@@ -7,7 +7,7 @@ use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL}
 use crate::kv::defaults::parse_spec;
 use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
-use crate::protocol::causality::DriftRule;
+use crate::protocol::causality::{DriftRule, MergeRules};
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Index};
 use crate::protocol::types::{Bucket, ObjectId};
@@ -43,6 +43,10 @@ impl MockBuckets {
             let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
+        if wanted.mode != current.mode && self.settings.contains_key(&bucket) {
+            let detail = format!("mode is fixed when a bucket is created, and {bucket} has settings");
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
         let delimiter = spec.delimiter(&current)?;
         let keeps_delimiter = delimiter == current.delimiter();
         if !keeps_delimiter && (has_data || self.settings.contains_key(&bucket)) {
@@ -50,7 +54,7 @@ impl MockBuckets {
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
-        let mut settings = BucketSettings { role: wanted.role, generation, ..current };
+        let mut settings = BucketSettings { role: wanted.role, mode: wanted.mode, generation, ..current };
         settings.set_kind_code(kind);
         if self.indexes_of(&bucket).next().is_some() {
             settings.kind().check_indexable()?;
@@ -87,7 +91,7 @@ impl MockBuckets {
         ObjectId::new(self.backing.get(&id.bucket).unwrap_or(&id.bucket).clone(), id.key.clone())
     }
 
-    pub(super) fn defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
+    pub(super) fn defaults(&self, bucket: &Bucket, reject_blind: bool) -> Result<BucketDefaults, Error> {
         let (settings, values) = self.settings(bucket);
         let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
         Ok(match settings.kind() {
@@ -95,13 +99,18 @@ impl MockBuckets {
                 BucketDefaults { max_clock_drift: Some(DriftRule::default().max_clock_drift), ..defaults }
             }
             BucketKind::Mergeable(_) => defaults,
-            // The mock keeps siblings in every other bucket.
+            BucketKind::LastWriteWins if !reject_blind => defaults,
+            // A blind write would be refused, or become a sibling.
             _ => BucketDefaults { needs_context: true, ..defaults },
         })
     }
 
     pub(super) fn kind(&self, bucket: &Bucket) -> BucketKind {
         self.settings.get(bucket).map_or(BucketKind::Siblings, |(settings, _)| settings.kind())
+    }
+
+    pub(super) fn merge_rules(&self, bucket: &Bucket) -> MergeRules {
+        self.kind(bucket).merge_rules(MergeRules::default().idempotency_window)
     }
 
     /// Returns a number that identifies the bucket's change feed, if it has one.
