@@ -1,5 +1,6 @@
-//! Backups of real processes. The tests use a directory; `scripts/test backup` repeats two of them on S3.
+//! Backups of real processes. The tests use a directory; `scripts/test backup` repeats three of them on S3.
 
+mod archives;
 mod contents;
 mod damage;
 mod faults;
