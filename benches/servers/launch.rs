@@ -143,7 +143,7 @@ pub(crate) fn cassandra(jars: &[PathBuf], options: &str, first_port: u16) -> Res
 }
 
 /// Returns `N` free ports for each node. A run never uses a port twice.
-fn free_ports<const N: usize>(first: u16, nodes: usize) -> Result<Vec<[u16; N]>> {
+pub(crate) fn free_ports<const N: usize>(first: u16, nodes: usize) -> Result<Vec<[u16; N]>> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let mut free = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
         .take_while(|offset| *offset < PORT_RANGE)

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
 mod abuse;
+mod archive;
 mod arrivals;
 mod batches;
 mod callgrind;
@@ -151,6 +152,8 @@ enum Benchmark {
     Security(Options),
     /// Measure the CPU per write that a change feed adds
     Changes(Options),
+    /// Measure the age of a follower's restore points at half of the peak write rate
+    Archive(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -173,6 +176,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Watch(options)
         | Benchmark::Security(options)
         | Benchmark::Changes(options)
+        | Benchmark::Archive(options)
         | Benchmark::Ranges(options) => (options, false),
     };
     check_disk_space(match &benchmark {
@@ -186,6 +190,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Watch(_)
         | Benchmark::Security(_)
         | Benchmark::Changes(_)
+        | Benchmark::Archive(_)
         | Benchmark::Cost { .. }
         | Benchmark::Sick { .. }
         | Benchmark::Batches { .. } => 2.0,
@@ -216,6 +221,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Watch(_) => watch::run(options, &report).await?,
         Benchmark::Security(_) => overhead::security(options, &report).await?,
         Benchmark::Changes(_) => overhead::changes(options, &report).await?,
+        Benchmark::Archive(_) => archive::run(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()
