@@ -16,6 +16,9 @@ mod export_format;
 mod lab;
 mod support;
 
+#[cfg(all(feature = "backup", feature = "unstable"))]
+pub use backup::archive::unstable;
+
 use std::process::ExitCode;
 use std::time::Duration;
 

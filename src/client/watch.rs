@@ -89,6 +89,9 @@ impl Client {
         if options.values {
             request.param("values", "1");
         }
+        if options.complete {
+            request.param("complete", "1");
+        }
         if let Some(cursor) = &options.cursor {
             request.param("cursor", cursor.as_str());
         }

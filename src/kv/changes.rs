@@ -83,6 +83,8 @@ pub struct ChangeOptions {
     pub timeout: Duration,
     /// Trace context; see [`super::ReadOptions::trace`].
     pub trace: Option<Trace>,
+    /// Whether to report the [`Coverage`] of the page. All pages since the start must have done so.
+    pub(crate) complete: bool,
 }
 
 impl Default for ChangeOptions {
@@ -95,6 +97,7 @@ impl Default for ChangeOptions {
             wait: Duration::ZERO,
             timeout: Duration::from_secs(5),
             trace: None,
+            complete: false,
         }
     }
 }
@@ -162,25 +165,31 @@ pub struct Change {
     pub expires_at: Option<Wall>,
     /// Live values, newest first, if they were requested and the key is not deleted.
     pub values: Option<Vec<SiblingView>>,
+    /// For a deleted key in a page with [`Coverage`], the time of its last write or delete, if that is still known.
+    pub(crate) deleted_at: Option<Wall>,
 }
 
 impl Change {
     /// Creates the change for a key without a live value.
     #[must_use]
     pub fn deleted(key: Key) -> Self {
-        Self { key, deleted: true, etag: None, siblings: 0, expires_at: None, values: None }
+        Self { key, deleted: true, etag: None, siblings: 0, expires_at: None, values: None, deleted_at: None }
     }
 
     /// Creates the change for a key with `siblings` live values, without the values or an expiry time.
     #[must_use]
     pub fn written(key: Key, etag: ETag, siblings: u32) -> Self {
-        Self { key, deleted: false, etag: Some(etag), siblings, expires_at: None, values: None }
+        Self { key, deleted: false, etag: Some(etag), siblings, expires_at: None, values: None, deleted_at: None }
     }
 
     /// Creates the change that reports the result of a read.
     pub(crate) fn of_read(key: Key, read: ReadAnswer, with_values: bool) -> Self {
-        let live: Vec<SiblingView> = read.siblings.into_iter().filter(|sibling| sibling.value.is_some()).collect();
-        let Some(etag) = read.etag.filter(|_| !live.is_empty()) else { return Self::deleted(key) };
+        Self::of_siblings(key, read.siblings, read.etag, with_values)
+    }
+
+    pub(crate) fn of_siblings(key: Key, siblings: Vec<SiblingView>, etag: Option<ETag>, with_values: bool) -> Self {
+        let live: Vec<SiblingView> = siblings.into_iter().filter(|sibling| sibling.value.is_some()).collect();
+        let Some(etag) = etag.filter(|_| !live.is_empty()) else { return Self::deleted(key) };
         let expires_at = live.iter().try_fold(Wall(0), |last, sibling| Some(last.max(sibling.expires_at?)));
         let written = Self::written(key, etag, u32::try_from(live.len()).unwrap_or(u32::MAX));
         Self { expires_at, values: with_values.then_some(live), ..written }
@@ -196,6 +205,17 @@ impl Change {
     }
 }
 
+/// The facts about a page from which an archive builds its restore points.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Coverage {
+    /// Whether this page and the earlier ones report every write that a majority had stored when the request began.
+    pub(crate) complete: bool,
+    /// The cluster's ID.
+    pub(crate) cluster: String,
+    /// The cluster's time when the page was finished, in Unix milliseconds.
+    pub(crate) time_ms: u64,
+}
+
 /// One page of a change feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -206,13 +226,15 @@ pub struct ChangePage {
     pub cursor: ChangeCursor,
     /// Whether more changes may be ready now. If not, the consumer has caught up.
     pub more: bool,
+    /// Set if the options asked for it.
+    pub(crate) coverage: Option<Coverage>,
 }
 
 impl ChangePage {
     /// Creates a page.
     #[must_use]
     pub fn new(changes: Vec<Change>, cursor: ChangeCursor, more: bool) -> Self {
-        Self { changes, cursor, more }
+        Self { changes, cursor, more, coverage: None }
     }
 }
 

@@ -63,6 +63,7 @@ pub use crate::protocol::causality::mergeable::Update;
 pub use crate::protocol::index::{IndexScope, IndexSpec};
 pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
 pub use crate::protocol::types::{IndexQuery, ListRange};
+pub(crate) use changes::Coverage;
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};

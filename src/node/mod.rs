@@ -33,7 +33,7 @@ pub use compat::*;
 pub use events::NodeEvent;
 pub use lifecycle::builder::Builder;
 #[cfg(feature = "backup")]
-pub(crate) use lifecycle::builder::open_copied_storage;
+pub(crate) use lifecycle::builder::{open_copied_storage, open_scratch_storage};
 pub use lifecycle::config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use lifecycle::options::NodeOptions;
 pub(crate) use lifecycle::resources::MemoryShares;

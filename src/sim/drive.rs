@@ -349,7 +349,7 @@ async fn drive(time: SimTime, options: Options, batching_clients: u32) -> Report
         let buckets: Vec<Bucket> = runner.latest.iter().cloned().chain([runner.bucket.clone()]).collect();
         tasks.spawn(async move {
             // The receiver is gone if the run ended early.
-            let _ = moved.send(churn(&cluster, seed, after, length, &buckets, &backs).await).await;
+            let _ = moved.send(churn(&cluster, (seed, after), length, &buckets, &backs).await).await;
         });
     }
     for event in &schedule.events {

@@ -129,8 +129,7 @@ pub struct ChurnStats {
 /// Randomly changes the layout and the replication factor of `buckets` for `length` of simulated time.
 pub async fn churn(
     cluster: &Cluster,
-    seed: u64,
-    after: ChurnFocus,
+    (seed, after): (u64, ChurnFocus),
     length: Duration,
     buckets: &[Bucket],
     rollback_log: &RollbackLog,

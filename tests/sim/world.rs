@@ -184,11 +184,14 @@ impl Drop for World {
 macro_rules! needs {
     ($($scenario:ident: $($bug:ident),+;)+) => {
         mod holds_only_with_its_rules {
+            #[allow(unused_imports, reason = "a table may name only one kind of bug")]
+            use quorate::env::{bugs::*, unstable::*};
+
             $(#[test]
             fn $scenario() {
                 let holds = |bug| crate::sloppy::sim(1, |time| Box::pin(super::$scenario(time, bug)));
                 assert!(holds(None), "the scenario fails");
-                $(assert!(!holds(Some(quorate::env::bugs::$bug)), "{} is not detected", stringify!($bug));)+
+                $(assert!(!holds(Some($bug)), "{} is not detected", stringify!($bug));)+
             })+
         }
     };

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::BackupError;
 use crate::dynamo::replica::Place;
 use crate::dynamo::replica::copied::{CopiedStore, KeyRange, Objects};
-use crate::node::open_copied_storage;
+use crate::node::{open_copied_storage, open_scratch_storage};
+use crate::platform::storage::StorageError;
+use crate::platform::storage::directories::with_path;
 use crate::protocol::causality::{MergeRules, Object};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
@@ -18,6 +20,8 @@ pub(crate) struct Contents {
     layout: Layout,
     /// The parts, by the names of their members.
     stores: BTreeMap<String, CopiedStore>,
+    /// The buckets that have records, which may all be tombstones.
+    pub(crate) buckets: BTreeSet<Bucket>,
 }
 
 pub(super) fn open_part(layout: &Layout, member: &str, part: &Path) -> Result<CopiedStore, BackupError> {
@@ -26,21 +30,36 @@ pub(super) fn open_part(layout: &Layout, member: &str, part: &Path) -> Result<Co
 }
 
 impl Contents {
-    /// Opens the downloaded parts, which are given with their members' names.
-    pub(crate) fn open(layout: &Layout, parts: &[(String, PathBuf)]) -> Result<Self, BackupError> {
-        let open = |(member, part): &(String, PathBuf)| Ok((member.clone(), open_part(layout, member, part)?));
-        Ok(Self { layout: layout.clone(), stores: parts.iter().map(open).collect::<Result<_, BackupError>>()? })
+    pub(crate) fn new(layout: &Layout) -> Self {
+        Self { layout: layout.clone(), stores: BTreeMap::new(), buckets: BTreeSet::new() }
     }
 
-    /// Returns the buckets that have records, which may all be tombstones.
-    pub(crate) fn buckets(&self) -> Result<BTreeSet<Bucket>, BackupError> {
-        let mut all = BTreeSet::new();
-        for (member, store) in &self.stores {
-            let found = store.buckets().map_err(|error| BackupError::damaged_part(member, &error))?;
-            let current = found.into_iter().filter(|(bucket, at)| *at == self.layout.settings(bucket).generation);
-            all.extend(current.map(|(bucket, _)| bucket).filter(|bucket| bucket.parent().is_none()));
+    /// Adds a member's downloaded part. If `only` one bucket is needed, copies that beside it and deletes the part.
+    pub(crate) fn add_part(&mut self, member: &str, part: &Path, only: Option<&Bucket>) -> Result<(), BackupError> {
+        let generation = |bucket: &Bucket| self.layout.settings(bucket).generation;
+        let mut store = open_part(&self.layout, member, part)?;
+        let found = store.buckets().map_err(|error| BackupError::damaged_part(member, &error))?;
+        let current: Vec<Bucket> =
+            found.into_iter().filter(|(bucket, at)| *at == generation(bucket)).map(|(bucket, _)| bucket).collect();
+        let is_wanted = |bucket: &&Bucket| only.is_none_or(|only| *bucket == only || **bucket == only.hidden());
+        if !current.iter().all(|bucket| is_wanted(&bucket)) {
+            let ranges = current.iter().filter(is_wanted).flat_map(|bucket| {
+                self.layout
+                    .grid()
+                    .partitions()
+                    .map(|partition| KeyRange::new(partition, bucket, generation(bucket), b""))
+            });
+            store = store.extract(ranges, open_scratch_storage(&part.with_extension("bucket"))?).map_err(|error| {
+                match error {
+                    StorageError::Corrupt { .. } => BackupError::damaged_part(member, &error),
+                    other => other.into(),
+                }
+            })?;
+            with_path(part, std::fs::remove_dir_all(part))?;
         }
-        Ok(all)
+        self.buckets.extend(current.into_iter().filter(|bucket| bucket.parent().is_none()));
+        self.stores.insert(member.to_owned(), store);
+        Ok(())
     }
 
     fn owners(&self, bucket: &Bucket, partition: PartitionId) -> Vec<(&String, &CopiedStore)> {

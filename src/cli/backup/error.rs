@@ -1,5 +1,6 @@
 //! Errors of backups.
 
+use super::archive::ArchiveError;
 use super::manifest::ManifestError;
 use crate::kv;
 use crate::platform::storage::StorageError;
@@ -42,6 +43,8 @@ pub(crate) enum BackupError {
     NoPart { member: String, present: Vec<String> },
     #[error("too few parts remain: {0}")]
     TooFewParts(#[from] NoMajority),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
     #[error(transparent)]
     Cluster(#[from] kv::Error),
     /// A failure of this machine's disk.

@@ -7,6 +7,7 @@
 //! files/CHECKSUM-ID         a store file, which every backup with that checksum shares; ID is its uploader's
 //!                           or, in the second object of a file that several members have, its [`spare_id`]
 //! prunes/RANDOM             the names of the files that a prune may be deleting
+//! archive/...               the buckets' change feeds; see [`super::archive`]
 //! ```
 //!
 //! Objects with other names are ignored.

@@ -156,7 +156,7 @@ impl Coordinator {
         // Read repair is a write, so it counts in every live layout.
         let hold = self.write_requirement(located, options.r)?;
         let floor = self.read_floor(located, floor)?;
-        Ok(ReadRequirements { votes, hold, repair, floor })
+        Ok(ReadRequirements { votes, hold, repair, floor, required: Vec::new() })
     }
 
     /// Fails fast if too few replicas are up to respond or, during a layout change, to accept blocking read repair.
@@ -204,6 +204,7 @@ impl Coordinator {
         let read = ReadContext { coordinator: self, options, began, deadline };
         let mut first_round = FirstRound::begin(self, &located, &requirements);
         if hints.answered.is_empty()
+            && requirements.required.is_empty()
             && let Some(found) = first_round.read_if_replicas_agree(read, &located, &requirements).await
         {
             return Ok((found, false));
@@ -224,6 +225,7 @@ impl Coordinator {
         let ReadContext { options, deadline, .. } = read;
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
+        let required = requirements.required.clone();
         let mut requirements = requirements;
         let mut kept = hints;
         let mut pause = GC_RETRY_DELAY;
@@ -248,7 +250,11 @@ impl Coordinator {
             // epoch.
             (requirements, kept) = match &mut beside {
                 None => (
-                    ReadRequirements { floor: floor.clone(), ..self.plan_read(&located, options, None)? },
+                    ReadRequirements {
+                        floor: floor.clone(),
+                        required: required.clone(),
+                        ..self.plan_read(&located, options, None)?
+                    },
                     HintReplies::default(),
                 ),
                 Some((requirements, kept)) => {

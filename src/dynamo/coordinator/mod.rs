@@ -39,6 +39,7 @@ mod read_memory;
 mod relay;
 pub(super) mod relay_buffer;
 pub(crate) mod replies;
+pub(crate) mod required_owners;
 mod route;
 mod sloppy;
 mod staleness;

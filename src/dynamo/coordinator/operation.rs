@@ -46,6 +46,8 @@ pub(crate) struct ReadRequirements {
     pub(super) repair: RepairMode,
     /// The session floor that the result must cover.
     pub(super) floor: Option<quorum::ReadFloor>,
+    /// The owners that must respond, even if the others are a quorum.
+    pub(super) required: Vec<StoreId>,
 }
 
 /// Returns whether the read result covers every version in `seen`.

@@ -43,6 +43,9 @@ pub(super) struct Cursor {
     /// Hashes of the states that were reported last. They suppress the entries of the other replicas.
     #[prost(fixed64, repeated, tag = "8")]
     recent: Vec<u64>,
+    /// Whether every page so far was read by the rules for complete pages.
+    #[prost(bool, tag = "9")]
+    pub(super) can_complete: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -140,6 +143,7 @@ mod tests {
             scan: None,
             logs: (1..=members).map(|store| LogCursor { store, position, is_broken: false }).collect(),
             recent: Vec::new(),
+            can_complete: false,
         }
     }
 

@@ -3,6 +3,7 @@
 //! Every store logs the keys that it changes. A page takes keys from all members' logs and reports what a quorum read
 //! then returns. See `docs/internals/changes.md`.
 
+mod complete;
 mod cursor;
 mod logs;
 mod page;

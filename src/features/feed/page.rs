@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use super::cursor::{Cursor, LogCursor, hash_of};
-use super::round::{CursorExpiry, Placement, Round};
+use super::round::{CursorExpiry, LogOwners, Placement, Round};
 use super::state::{FeedHost, Feeds};
 use super::waiters::Head;
 use crate::datatypes::atomic::{Action, Operation, Version};
@@ -17,7 +17,7 @@ use crate::dynamo::coordinator::ListMode;
 use crate::dynamo::coordinator::ListPlan;
 use crate::features::atomic::AtomicPlan;
 use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
-use crate::platform::env::bugs;
+use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, FeedId, drops_majority};
@@ -37,6 +37,7 @@ const SPARE_ENTRIES: usize = 16;
 pub(super) struct Progress {
     pub(super) changes: Vec<Change>,
     pub(super) more: bool,
+    pub(super) is_complete: bool,
     /// The head of each log that was read.
     pub(super) heads: Vec<Head>,
 }
@@ -89,8 +90,11 @@ impl PageBuilder<'_> {
         cursor.collected_before = newest.version();
         cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
         cursor.scan = scan.then(Bytes::new);
+        let overlaps = scan && self.options.complete && !buggify.injects(Bug::PageSkipsWritesInFlight);
+        let overlap_ms = if overlaps { super::complete::OVERLAP_MS } else { 0 };
         let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
-        let by_time = LogPosition { offset: 0, time: feeds.peers.clock().now().earliest().0.saturating_sub(margin) };
+        let by_time =
+            LogPosition { offset: 0, time: feeds.peers.clock().now().earliest().0.saturating_sub(margin + overlap_ms) };
         let pages = self.read_logs(|store| {
             // The scan reads the old owners, so it cannot replace deferred entries.
             let is_deferred = scan
@@ -98,6 +102,7 @@ impl PageBuilder<'_> {
                 && placement.partitions().any(|partition| placement.is_deferred(store, partition));
             ReadLog {
                 start: if is_deferred { LogStart::Oldest } else { LogStart::Newest }.into(),
+                overlap_ms,
                 ..ReadLog::default()
             }
         });
@@ -112,6 +117,7 @@ impl PageBuilder<'_> {
         if !round.check(&cursor)? {
             return Err(self.unavailable(round.has_layout_mismatch));
         }
+        cursor.can_complete = self.options.complete;
         cursor.logs = logs.into_iter().filter(|log| !log.is_at_start()).collect();
         Ok(cursor)
     }
@@ -145,9 +151,9 @@ impl PageBuilder<'_> {
             return Err(self.unavailable(false));
         }
         let keys: Vec<Key> = page.keys.into_iter().filter_map(|(key, _)| Key::new(key).ok()).collect();
-        let (count, changes) = self.read_keys(&keys, cursor).await?;
+        let (count, changes) = self.read_keys(&keys, &LogOwners::new(), cursor).await?;
         cursor.scan = if count < keys.len() { Some(keys[count - 1].as_bytes().clone()) } else { page.upto };
-        Ok(Progress { changes, more: true, heads: Vec::new() })
+        Ok(Progress { changes, more: true, ..Progress::default() })
     }
 
     async fn follow(&self, cursor: &mut Cursor) -> Result<Progress, Failure> {
@@ -166,23 +172,39 @@ impl PageBuilder<'_> {
                 prefix: options.prefix.clone(),
                 max_entries: share as u32,
                 missed_gc_since: cursor.collected_before,
+                wants_all_commits: options.complete,
                 ..ReadLog::default()
             }
         });
-        let round = Round::new(*placement, buggify, cursor, pages.await)?;
-        let has_majority = round.check(cursor)?;
-        let keys = round.keys(options.limit);
-        let heads = round.heads();
-        if !has_majority && keys.is_empty() {
-            return Err(self.unavailable(round.has_layout_mismatch));
+        let mut round = Round::new(*placement, buggify, cursor, pages.await)?;
+        loop {
+            let has_majority = round.check(cursor)?;
+            let keys = round.keys(options.limit);
+            if !has_majority && keys.is_empty() {
+                return Err(self.unavailable(round.has_layout_mismatch));
+            }
+            let needs_owners = options.complete && !buggify.injects(Bug::PageIgnoresLogOwners);
+            let owners = if needs_owners { round.log_owners() } else { LogOwners::new() };
+            let (count, changes) = match self.read_keys(&keys, &owners, cursor).await {
+                Ok(read) => read,
+                Err(error) => {
+                    let unreadable = self.unreadable_owners(&keys[0], &owners).await;
+                    if unreadable.is_empty() {
+                        return Err(error.into());
+                    }
+                    round.leave_out(&unreadable);
+                    continue;
+                }
+            };
+            let read: BTreeSet<&Bytes> = keys[..count].iter().map(Key::as_bytes).collect();
+            let heads = round.heads();
+            let is_complete = options.complete && round.is_complete(&read, has_majority);
+            let more = round.advance(cursor, &read) || !has_majority;
+            return Ok(Progress { changes, more, is_complete, heads });
         }
-        let (count, changes) = self.read_keys(&keys, cursor).await?;
-        let read: BTreeSet<&Bytes> = keys[..count].iter().map(Key::as_bytes).collect();
-        let more = round.advance(cursor, &read) || !has_majority;
-        Ok(Progress { changes, more, heads })
     }
 
-    async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
+    pub(super) async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
         let Feeds { env, logs, peers, .. } = self.feeds;
         let timeout = self.time_left() / 2;
         let dispensable = logs.dispensable_members(self.placement);
@@ -213,10 +235,15 @@ impl PageBuilder<'_> {
 
     /// Reads keys in order, until a read fails or the page is out of space or time. Returns the number read, which is at
     /// least one of any, and the states that the cursor has not just reported.
-    async fn read_keys(&self, keys: &[Key], cursor: &mut Cursor) -> Result<(usize, Vec<Change>), Error> {
+    async fn read_keys(
+        &self,
+        keys: &[Key],
+        owners: &LogOwners,
+        cursor: &mut Cursor,
+    ) -> Result<(usize, Vec<Change>), Error> {
         let has_time = |(index, _): &(usize, Key)| ready(*index == 0 || self.time_left() > self.options.timeout / 4);
         let keys = futures_util::stream::iter(keys.iter().cloned().enumerate()).take_while(has_time);
-        let mut reads = keys.map(|(_, key)| Box::pin(self.read_key(key))).buffered(CONCURRENT_READS);
+        let mut reads = keys.map(|(_, key)| Box::pin(self.read_key(key, owners))).buffered(CONCURRENT_READS);
         let mut count = 0;
         let mut bytes = 0;
         let mut changes = Vec::new();
@@ -237,12 +264,19 @@ impl PageBuilder<'_> {
         Ok((count, changes))
     }
 
-    /// Reads a key at quorum. Also returns a tag that no other state of the key has, if there is one.
-    async fn read_key(&self, key: Key) -> Result<(Change, Option<ETag>), Error> {
+    /// Reads a key. Also returns a tag that no other state of the key has, if there is one.
+    async fn read_key(&self, key: Key, owners: &LogOwners) -> Result<(Change, Option<ETag>), Error> {
         let id = ObjectId::new(self.placement.bucket.clone(), key);
-        let timeout = self.time_left();
+        match owners.get(id.key.as_bytes()) {
+            Some(owners) => self.read_with_owners(id, owners).await,
+            None => self.read_at_quorum(id).await,
+        }
+    }
+
+    pub(super) async fn read_at_quorum(&self, id: ObjectId) -> Result<(Change, Option<ETag>), Error> {
         let trace = self.options.trace;
         let kind = self.placement.snapshot.newest().settings(&id.bucket).kind();
+        let timeout = self.time_left();
         let (answer, state) = if kind == BucketKind::Linearizable {
             let operation = Operation::new(Action::Read);
             let trace = trace.map(|trace| trace.id);
@@ -265,11 +299,11 @@ impl PageBuilder<'_> {
         Ok((Change::of_read(id.key, answer, self.options.values), state))
     }
 
-    fn time_left(&self) -> Duration {
+    pub(super) fn time_left(&self) -> Duration {
         self.deadline.since(self.feeds.env.clock.now())
     }
 
-    fn unavailable(&self, has_layout_mismatch: bool) -> Failure {
+    pub(super) fn unavailable(&self, has_layout_mismatch: bool) -> Failure {
         let bucket = self.placement.bucket;
         let detail = format!("too few replicas of {bucket} responded to read its changes; retry with the same cursor");
         if has_layout_mismatch {

@@ -8,7 +8,7 @@ use super::cursor::Cursor;
 use super::page::{Failure, PageBuilder, Progress};
 use super::round::{CursorExpiry, Placement};
 use super::state::{FeedHost, Feeds, MAX_PAGES};
-use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, ErrorReason};
+use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, Error, ErrorCode, ErrorReason};
 use crate::platform::env::bugs;
 use crate::protocol::types::{Bucket, Mono};
 
@@ -74,7 +74,15 @@ impl Feeds {
     ) -> Result<ChangePage, Error> {
         options.check()?;
         let given = options.cursor.as_ref().filter(|cursor| !cursor.is_now());
-        let cursor = given.map(|cursor| Cursor::parse(cursor, bucket, &options.prefix)).transpose()?;
+        let mut cursor = given.map(|cursor| Cursor::parse(cursor, bucket, &options.prefix)).transpose()?;
+        if let Some(cursor) = &mut cursor {
+            if options.complete && !cursor.can_complete {
+                let detail =
+                    "this cursor is from a page without `complete`; start again, and send it with every request";
+                return Err(Error::refused(ErrorCode::BadParameter, detail));
+            }
+            cursor.can_complete = options.complete;
+        }
         let _slot = RequestSlot::take(&self.metrics.changes.requests)?;
         let clock = &self.env.clock;
         let mut interrupted = self.interrupted.subscribe();
@@ -82,7 +90,7 @@ impl Feeds {
         let mut request = FeedRequest { feeds: self, host, bucket, options, cursor };
         let wait_until = clock.now() + options.wait;
         loop {
-            let (Progress { changes, more, heads }, mut cursor) = request.attempt().await?;
+            let (Progress { changes, more, is_complete, heads }, mut cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());
             if changes.is_empty() && !more && !wait.is_zero() {
                 let mut waiting = self.logs.watch(cursor.feed, &options.prefix, &heads);
@@ -97,7 +105,12 @@ impl Feeds {
                     cursor.skip(before.store, before.position, after.position);
                 }
             } else if !changes.is_empty() || wait.is_zero() {
-                return Ok(ChangePage::new(changes, cursor.encode(bucket, &options.prefix), more));
+                let coverage = self.layout_manager.newest().filter(|_| options.complete).map(|layout| Coverage {
+                    complete: is_complete,
+                    cluster: layout.cluster().to_string(),
+                    time_ms: self.peers.clock().now().estimate().0,
+                });
+                return Ok(ChangePage { changes, cursor: cursor.encode(bucket, &options.prefix), more, coverage });
             }
             request.cursor = Some(cursor);
         }
@@ -151,6 +164,9 @@ impl FeedRequest<'_> {
             progress = page.next(&mut cursor).await?;
         }
         // The reads may have used a later generation of the bucket.
+        if options.complete && !progress.changes.is_empty() {
+            page.confirm_feed().await?;
+        }
         self.check_feed(&cursor)?;
         Ok((progress, cursor))
     }

@@ -3,14 +3,14 @@
 //! This is the pure part of I-FEED. `docs/internals/changes.md` numbers the rules.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::Bytes;
 
 use super::cursor::{Cursor, LogCursor};
 use super::waiters::Head;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::platform::env::{Buggify, bugs};
+use crate::platform::env::{Bug, Buggify, bugs};
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStatus};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
@@ -80,7 +80,16 @@ impl Placement<'_> {
         };
         new.contains(&store) && older.iter().any(is_bypassed)
     }
+
+    /// Returns whether `store` owns a partition in a live layout, but not in the one that reads use.
+    fn is_left_out_of_reads(&self, store: StoreId, partition: PartitionId) -> bool {
+        let owns_in = |layout| self.owners_in(layout, partition).contains(&store);
+        self.snapshot.chain.live().iter().any(owns_in) && !self.owners(partition).contains(&store)
+    }
 }
+
+/// The members whose logs name each key.
+pub(super) type LogOwners = BTreeMap<Bytes, Vec<StoreId>>;
 
 /// One member's part of a round.
 struct Source {
@@ -123,11 +132,18 @@ impl<'a> Round<'a> {
             let is_ahead = page.newest_layout > newest.version();
             round.has_layout_mismatch |= is_ahead || page.status() == LogStatus::UnknownFeed;
             let page = Some(page).filter(|page| page.status() == LogStatus::Read && !is_ahead);
+            // An unsynced member may lack writes that it once stored, and refuses the reads of those that it has.
+            let is_synced = |page: &LogPage| page.end_layout > 0 || buggify.injects(Bug::PageCountsUnsyncedLog);
+            let page = page.filter(|page| !cursor.can_complete || is_synced(page));
+            let must_wait = |partition| {
+                placement.is_deferred(store, partition)
+                    || cursor.can_complete && placement.is_left_out_of_reads(store, partition)
+            };
             let is_deferred = |key: &Bytes| {
                 let partition = |key| newest.partition_of(placement.bucket, &key);
                 placement.snapshot.chain.live().len() > 1
                     && !buggify.breaks(bugs::FEED_READS_NEW_OWNER_EARLY)
-                    && Key::new(key.clone()).is_ok_and(|key| placement.is_deferred(store, partition(key)))
+                    && Key::new(key.clone()).is_ok_and(|key| must_wait(partition(key)))
             };
             let entries = page.as_ref().map_or(&[][..], |page| &page.entries);
             let ready_entries = entries.iter().take_while(|entry| !is_deferred(&entry.key)).count();
@@ -187,6 +203,42 @@ impl<'a> Round<'a> {
             }
         }
         keys
+    }
+
+    /// Returns the members whose logs name each key.
+    pub(super) fn log_owners(&self) -> LogOwners {
+        let mut owners = LogOwners::new();
+        for Source { store, page, ready_entries, .. } in &self.sources {
+            for entry in page.iter().flat_map(|page| &page.entries[..*ready_entries]) {
+                owners.entry(entry.key.clone()).or_default().push(*store);
+            }
+        }
+        owners
+    }
+
+    /// Treats members as if they had not replied, so that their positions stay.
+    pub(super) fn leave_out(&mut self, stores: &[StoreId]) {
+        self.sources.iter_mut().filter(|source| stores.contains(&source.store)).for_each(|source| source.page = None);
+    }
+
+    /// Returns whether the keys that were `read` include the rest of the logs of a majority of every partition's owners.
+    /// `has_majority` is the result of [`Self::check`].
+    pub(super) fn is_complete(&self, read: &BTreeSet<&Bytes>, has_majority: bool) -> bool {
+        let is_exhausted = |page: &LogPage| {
+            page.has_all_commits
+                && page.end.offset == page.head
+                && page.entries.iter().all(|entry| entry.key.is_empty() || read.contains(&entry.key))
+        };
+        let exhausted = self.sources.iter().filter(|source| source.page.as_ref().is_some_and(is_exhausted));
+        let stores: BTreeSet<StoreId> = exhausted.map(|source| source.store).collect();
+        if self.buggify.injects(Bug::PageIsAlwaysComplete)
+            || self.buggify.injects(Bug::PageNeedsOneLog) && !stores.is_empty()
+        {
+            return true;
+        }
+        has_majority
+            && self.placement.snapshot.chain.live().len() == 1
+            && self.placement.has_majority(|store| stores.contains(&store))
     }
 
     /// Returns the head of each log that was read.

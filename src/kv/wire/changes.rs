@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{EnvelopeSibling, date, to_base64};
-use crate::kv::{Change, ChangeCursor, ChangePage, Invalidations};
+use crate::kv::{Change, ChangeCursor, ChangePage, Coverage, Invalidations};
 
 /// The state of a key after one or more changes.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -26,6 +26,9 @@ pub(crate) struct ChangeDocument {
     /// Live values, newest first, if they were requested and the key is not deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     values: Option<Vec<EnvelopeSibling>>,
+    /// With `complete`, the time of a deleted key's last write or delete (RFC 3339), if that is still known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted_at: Option<String>,
 }
 
 impl From<&Change> for ChangeDocument {
@@ -38,6 +41,7 @@ impl From<&Change> for ChangeDocument {
             etag: change.etag.map(|etag| etag.to_string()),
             siblings: change.siblings,
             expires_at: change.expires_at.map(date::rfc3339),
+            deleted_at: change.deleted_at.map(date::rfc3339),
             values: change.values.as_ref().map(|values| values.iter().map(EnvelopeSibling::from).collect()),
         }
     }
@@ -54,6 +58,8 @@ pub(crate) struct ChangePageDocument {
     cursor: ChangeCursor,
     /// Whether more changes may be ready now. If not, the consumer has caught up.
     more: bool,
+    #[serde(flatten)]
+    coverage: Option<Coverage>,
 }
 
 /// The line or event that follows each page of a stream.
@@ -64,12 +70,14 @@ pub(crate) struct CursorLine<'a> {
     cursor: &'a ChangeCursor,
     /// Whether more changes may be ready now. If not, the consumer has caught up.
     more: bool,
+    #[serde(flatten)]
+    coverage: Option<Coverage>,
 }
 
 #[cfg(feature = "http")]
 impl<'a> From<&'a ChangePage> for CursorLine<'a> {
     fn from(page: &'a ChangePage) -> Self {
-        Self { cursor: &page.cursor, more: page.more }
+        Self { cursor: &page.cursor, more: page.more, coverage: page.coverage.clone() }
     }
 }
 
@@ -88,7 +96,13 @@ pub(crate) struct InvalidationsDocument {
 impl ChangePageDocument {
     pub(crate) fn new(bucket: &crate::protocol::types::Bucket, page: &ChangePage) -> Self {
         let changes = page.changes.iter().map(ChangeDocument::from).collect();
-        Self { bucket: bucket.to_string(), changes, cursor: page.cursor.clone(), more: page.more }
+        Self {
+            bucket: bucket.to_string(),
+            changes,
+            cursor: page.cursor.clone(),
+            more: page.more,
+            coverage: page.coverage.clone(),
+        }
     }
 }
 
@@ -121,6 +135,7 @@ mod decode {
                 deleted: self.deleted,
                 etag: optional(self.etag.as_deref(), parse_etag)?,
                 siblings: self.siblings,
+                deleted_at: optional(self.deleted_at.as_deref(), date::parse_rfc3339)?,
                 expires_at: optional(self.expires_at.as_deref(), date::parse_rfc3339)?,
                 values: optional(self.values, |values| values.into_iter().map(EnvelopeSibling::view).collect())?,
             })
@@ -130,7 +145,7 @@ mod decode {
     impl ChangePageDocument {
         pub(crate) fn decode(self) -> Option<ChangePage> {
             let changes = self.changes.into_iter().map(ChangeDocument::decode).collect::<Option<_>>()?;
-            Some(ChangePage::new(changes, self.cursor, self.more))
+            Some(ChangePage { coverage: self.coverage, ..ChangePage::new(changes, self.cursor, self.more) })
         }
     }
 

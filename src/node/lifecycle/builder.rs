@@ -548,6 +548,16 @@ pub(crate) fn open_damaged_storage(
     Ok((Box::new(storage), refusal))
 }
 
+/// Creates a store for a command's temporary data.
+#[cfg(feature = "backup")]
+pub(crate) fn open_scratch_storage(path: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {
+    use crate::platform::storage::rocks::{RocksOptions, RocksStorage};
+    Ok(Box::new(RocksStorage::open(
+        path,
+        &RocksOptions { block_cache: 8 << 20, write_buffers: 16 << 20, max_open_files: 32, ..RocksOptions::default() },
+    )?))
+}
+
 /// Opens the store in a member's part of a snapshot read-only.
 #[cfg(feature = "backup")]
 pub(crate) fn open_copied_storage(part: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {

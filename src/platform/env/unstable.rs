@@ -131,6 +131,18 @@ bugs! {
 
     /// A node deletes old change log entries although a consumer could not reach them.
     TrimUnreadableLog = TRIM_UNREADABLE_LOG,
+    /// The read of a key leaves out the members whose logs named it.
+    PageIgnoresLogOwners = PAGE_IGNORES_LOG_OWNERS,
+    /// The log of an unsynced member counts toward a complete page.
+    PageCountsUnsyncedLog = PAGE_COUNTS_UNSYNCED_LOG,
+    /// Every page after the initial scan is complete.
+    PageIsAlwaysComplete = PAGE_IS_ALWAYS_COMPLETE,
+    /// One log that was read to its head makes a page complete.
+    PageNeedsOneLog = PAGE_NEEDS_ONE_LOG,
+    /// A log counts toward a complete page although an uncommitted record hides later ones.
+    PageIgnoresHiddenRecords = PAGE_IGNORES_HIDDEN_RECORDS,
+    /// A feed with complete pages starts at the heads of the logs, after the writes that are in flight.
+    PageSkipsWritesInFlight = PAGE_SKIPS_WRITES_IN_FLIGHT,
 
     // Linearizable buckets
 

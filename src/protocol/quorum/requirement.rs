@@ -123,6 +123,16 @@ impl Requirement {
         Self::new(self.groups.iter().map(convert).collect())
     }
 
+    /// Also requires a response from each of `stores` that is a member.
+    pub(crate) fn including(self, stores: &[StoreId]) -> Self {
+        let members: Vec<StoreId> = stores.iter().copied().filter(|store| self.members.contains(store)).collect();
+        if members.is_empty() {
+            return self;
+        }
+        let group = Group { layout: self.layout(), region: None, need: members.len(), members };
+        Self::new([group].into_iter().chain(self.groups.iter().cloned()).collect())
+    }
+
     /// Checks that `durable` does not exceed W in the newest layout.
     pub fn check_durable(&self, durable: usize) -> Result<(), LevelError> {
         let needed = self.groups.iter().filter(|group| group.layout == self.layout()).map(|group| group.need).sum();

@@ -145,6 +145,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         "include the values of live siblings; in a key listing, also the context that replaces them",
     ),
     field(
+        "complete",
+        BOOLEAN,
+        "add `complete`, `cluster` and `time_ms` to a page of changes; every page since the first needs it",
+    ),
+    field(
         "wait",
         ValueFormat::Pattern("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$"),
         "time to wait for a change, such as `30s`; at most 5m. A read waits until the ETag differs from \
@@ -232,7 +237,7 @@ pub(super) const DELETE_KEYS: &[&str] = &[
 ];
 /// Parameters of change feeds.
 pub(super) const CHANGES: &[&str] =
-    &["prefix", "prefix_b64", "limit", "cursor", "values", "wait", "timeout", "explain"];
+    &["prefix", "prefix_b64", "limit", "cursor", "values", "complete", "wait", "timeout", "explain"];
 /// Parameters that apply to every operation of a batch.
 pub(super) const BATCH: &[&str] = &["consistency", "r", "w", "sloppy", "durable", "timeout", "explain"];
 

@@ -197,6 +197,7 @@ impl<'a> Query<'a> {
         let default = ChangeOptions::default();
         let options = ChangeOptions {
             cursor: self.get("cursor").map(ChangeCursor::new),
+            complete: self.boolean("complete")?.unwrap_or(false),
             prefix: self.prefix()?,
             limit: self.limit(MAX_PAGE_KEYS as u64)?.map_or(default.limit, |limit| limit as usize),
             values: self.boolean("values")?.unwrap_or(false),

@@ -1,5 +1,7 @@
 //! The change feed (I-FEED): a consumer that mirrors a bucket must end with the bucket's contents.
 
+#[cfg(feature = "backup")]
+mod archive;
 mod random;
 mod requests;
 mod rules;

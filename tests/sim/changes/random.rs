@@ -29,7 +29,7 @@ const SCENARIOS: [RunScenario; 4] =
 
 /// Totals that show what the runs exercised.
 #[derive(Default, Debug)]
-struct Coverage {
+pub(super) struct Coverage {
     writes: u64,
     events: usize,
     expiries: Vec<(u64, String)>,
@@ -41,10 +41,10 @@ struct Coverage {
     collected: u64,
 }
 
-struct Run {
-    cluster: Cluster,
-    entropy: Entropy,
-    mode: &'static str,
+pub(super) struct Run {
+    pub(super) cluster: Cluster,
+    pub(super) entropy: Entropy,
+    pub(super) mode: &'static str,
     writes: Cell<u64>,
 }
 
@@ -120,6 +120,8 @@ impl Run {
         let mut problem = String::new();
         for _ in 0..12 {
             let is_caught_up = mirror.catch_up(&self.cluster, machine).await;
+            // The other keys are those of `beside`.
+            mirror.copy.retain(|key, _| key.starts_with('k'));
             match contents(&*self.cluster.kv(machine).unwrap(), (0..KEYS).map(|key| format!("k{key}"))).await {
                 Ok(actual) if is_caught_up && actual == mirror.copy => return Ok(()),
                 Ok(actual) => {
@@ -136,7 +138,8 @@ impl Run {
     }
 }
 
-fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
+/// Runs one seed. `beside` runs until the time that it is given, at which the faults end.
+pub(super) fn run(seed: u64, coverage: &mut Coverage, beside: impl AsyncFnOnce(&Run, u64)) -> Result<(), String> {
     let (scenario, mode) = (SCENARIOS[seed as usize % 4], MODES[seed as usize % 5]);
     let mut options = Options::with(scenario, seed, LENGTH);
     // These can go undetected for a moment, which is a stated limit of I-ACK. Churn rolls back one node at a time.
@@ -166,8 +169,13 @@ fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
         let focus = [ChurnFocus::Layouts, ChurnFocus::Copies][seed as usize / 4 % 2];
         let changes = Box::pin(churn(cluster, (seed, focus), length, &buckets, &rollbacks));
         let writers = join_all((0..3).map(|_| run.write_until(end)));
-        let ((), churned, _, mut mirror) =
-            tokio::join!(Box::pin(faults), changes, writers, Box::pin(run.follow_until(end)));
+        let ((), churned, _, mut mirror, ()) = tokio::join!(
+            Box::pin(faults),
+            changes,
+            writers,
+            Box::pin(run.follow_until(end)),
+            Box::pin(beside(&run, end))
+        );
         run.heal().await;
         let compared = run.compare(&mut mirror).await;
 
@@ -192,13 +200,17 @@ fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
     })
 }
 
+pub(super) fn seeds() -> std::ops::Range<u64> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = number("QUORATE_SEED").unwrap_or(1);
+    first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(2, 400))
+}
+
 #[test]
 fn no_seed_leaves_a_mirror_different() {
     let mut coverage = Coverage::default();
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = number("QUORATE_SEED").unwrap_or(1);
-    let seeds = first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(2, 400));
-    let failures: Vec<_> = seeds.filter_map(|seed| Some((seed, run(seed, &mut coverage).err()?))).collect();
+    let failures: Vec<_> =
+        seeds().filter_map(|seed| Some((seed, run(seed, &mut coverage, async |_, _| {}).err()?))).collect();
     eprintln!("{coverage:?}");
     assert!(failures.is_empty(), "replay with QUORATE_SEED=n QUORATE_SEEDS=1: {failures:#?}");
     assert!(coverage.writes > 0 && coverage.events > 0, "{coverage:?}");

@@ -39,7 +39,7 @@ pub(super) async fn start(time: SimTime, setup: Setup, mut settings: Value) -> (
     (world, mirror)
 }
 
-fn is_replication(request: &RequestBody) -> bool {
+pub(super) fn is_replication(request: &RequestBody) -> bool {
     matches!(request, RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::CompareRoots(_))
 }
 
@@ -49,7 +49,7 @@ impl World {
         self.cluster.kv(machine).unwrap().put(id(key), key.to_owned().into(), options).await.unwrap();
     }
 
-    async fn delete_everywhere(&self, key: &str) {
+    pub(super) async fn delete_everywhere(&self, key: &str) {
         let options = WriteOptions { w: Level::All, ..WriteOptions::default() };
         self.cluster.kv(0).unwrap().delete(id(key), options).await.unwrap();
     }
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Waits until these machines are the synced members of the only live layout.
-    async fn settle_on(&self, machines: &[usize]) {
+    pub(super) async fn settle_on(&self, machines: &[usize]) {
         let is_settled = |machine: &usize| {
             let node = self.cluster.node(*machine).unwrap();
             node.replica().health().unsynced().is_empty()
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    async fn keep_copy(&self, node: usize) {
+    pub(super) async fn keep_copy(&self, node: usize) {
         self.cluster.stop(node).await.unwrap();
         self.cluster.apply(&SimFault::KeepCopy { node }).await;
         self.revive(node).await;

@@ -48,8 +48,8 @@ impl CollectionWriter<'_> {
 
     /// Derives the ID from the backup, so that a rerun writes over the pages of an interrupted one and leaves none behind.
     fn tree_id(&self, original: TreeId, attempt: u64) -> String {
-        let Target { manifest, bucket, .. } = self.target;
-        let seed = format!("{}/{bucket}/{:x}/{attempt}", manifest.snapshot.id, original.0);
+        let Target { original: source, bucket, .. } = self.target;
+        let seed = format!("{}/{bucket}/{:x}/{attempt}", source.id, original.0);
         blake3::hash(seed.as_bytes()).to_hex()[..32].to_owned()
     }
 
@@ -61,7 +61,7 @@ impl CollectionWriter<'_> {
         let mut numbers = 0..root.next_page();
         loop {
             let contents = Arc::clone(self.contents);
-            let source = self.target.source.clone();
+            let source = self.target.original.bucket.clone();
             let tree = root.tree;
             let read = move || read_pages(&contents, &source, tree, &mut numbers).map(|pages| (pages, numbers));
             let read = tokio::task::spawn_blocking(read).await;

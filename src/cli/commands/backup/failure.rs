@@ -1,6 +1,7 @@
 //! The exit code and next step of each error of a backup.
 
 use crate::cli::backup::BackupError;
+use crate::cli::backup::archive::ArchiveError;
 use crate::cli::support::output::{Exit, Failure};
 use crate::kv::ErrorCode;
 
@@ -35,6 +36,7 @@ impl From<BackupError> for Failure {
             BackupError::TooFewParts(_) => {
                 (Exit::Quorum, "choose another backup, or add --accept-data-loss to restore what the other parts have")
             }
+            BackupError::Archive(error) => advice_for(error),
             BackupError::Cluster(error) => {
                 let failure = Self::from_read_error(error);
                 let next = match error.code {
@@ -51,5 +53,29 @@ impl From<BackupError> for Failure {
             }
         };
         Self::new(exit, error.to_string(), next)
+    }
+}
+
+impl From<ArchiveError> for Failure {
+    fn from(error: ArchiveError) -> Self {
+        BackupError::Archive(error).into()
+    }
+}
+
+const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
+    match error {
+        ArchiveError::NoPoint(_) | ArchiveError::NoChain(_) | ArchiveError::TooEarly { .. } => {
+            (Exit::NotFound, "`quorate backup list URL` shows the periods that can be restored")
+        }
+        ArchiveError::TooLate { .. } => (Exit::NotFound, "start `quorate backup follow`, or use `restore --at`"),
+        ArchiveError::Gap { .. } => (Exit::NotFound, "add --accept-gap to use that point"),
+        ArchiveError::SeveralClusters(_) | ArchiveError::RepeatedTime(_) => (Exit::Usage, "choose one with --chain"),
+        ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
+            (Exit::Failed, "put the original back, or choose an earlier time or another --chain")
+        }
+        ArchiveError::NewerFormat(_) => (Exit::Failed, "use the release that the follower runs"),
+        ArchiveError::OtherPrefix(_) => (Exit::Usage, "use one URL for each prefix"),
+        ArchiveError::OldNode => (Exit::Failed, "upgrade the nodes to release 0.7.0 or later"),
+        ArchiveError::ClockSkew(_) => (Exit::Failed, "correct the clock"),
     }
 }

@@ -19,12 +19,14 @@ pub(super) fn check_space(directory: &Path, bytes: u64) -> Result<(), Failure> {
     }
 }
 
-/// Downloads each part into its directory, and fails at the first problem that is not `harmless`.
+/// Downloads each part into its directory, and fails at the first problem that is not `harmless`. Calls `fetched` after
+/// each.
 pub(super) async fn fetch_parts(
     repository: &Repository,
     manifest: &Manifest,
     parts: &[(&Part, PathBuf)],
     harmless: fn(&BackupError) -> bool,
+    mut fetched: impl FnMut(&Part, &Path) -> Result<(), BackupError>,
 ) -> Result<(), Failure> {
     let stored = repository.stored().await?;
     let meter = Meter::default();
@@ -35,6 +37,7 @@ pub(super) async fn fetch_parts(
             if let Some(problem) = problems.into_iter().find(|problem| !harmless(problem)) {
                 return Err(problem.into());
             }
+            fetched(part, to)?;
         }
         Ok(())
     };
@@ -52,7 +55,7 @@ pub(in crate::cli::commands) async fn fetch_member(
     let manifest = repository.backup(name).await?;
     let part = manifest.part(member)?;
     let to = prepare()?;
-    fetch_parts(&repository, &manifest, &[(part, to.clone())], |_| false).await?;
+    fetch_parts(&repository, &manifest, &[(part, to.clone())], |_| false, |_, _| Ok(())).await?;
     super::warn_of_absent(&manifest);
     Ok(to)
 }

@@ -5,14 +5,16 @@ use comfy_table::Cell;
 use serde::Serialize;
 
 use super::{RepositoryArgs, absent_names};
+use crate::cli::backup::archive::{Catalog, Chain};
 use crate::cli::backup::{BackupError, Manifest, Record, Stored};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, json, print, size, state_cell, table, warn};
+use crate::kv::wire::date::rfc3339;
 
 pub(super) const HELP: &str = "\
 Needs no running node. A backup is `complete`, `unfinished` while it runs or after an interruption, or `damaged` if its
 manifest is unreadable or a file is missing. Only `quorate backup verify` reads the files. ABSENT names the members
-that the backup has no part of.
+that the backup has no part of. A second table has the periods to which `restore --at` can return a bucket.
 
 Examples:
   quorate backup list s3://backups/shop
@@ -89,17 +91,99 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
         .map(|(record, read)| Listed::new(record, read, &stored))
         .collect();
     backups.sort_by_key(|backup| (backup.began, backup.name));
+    let archives: Vec<_> = Catalog::of_all_buckets(&repository).await?.chains.iter().map(ListedChain::new).collect();
     if args.output == Some(Format::Json) {
-        return print(&json(&serde_json::json!({ "backups": backups }))?);
-    } else if backups.is_empty() {
+        return print(&json(&serde_json::json!({ "backups": backups, "archives": archives }))?);
+    }
+    if backups.is_empty() && archives.is_empty() {
         return print(b"There are no backups: `quorate backup create` makes one.\n");
     }
+    let is_wide = args.output == Some(Format::Wide);
+    if !backups.is_empty() {
+        print_backups(&backups, is_wide)?;
+    }
+    if !archives.is_empty() {
+        print(if backups.is_empty() { b"" } else { b"\n" })?;
+        print_archives(&archives, is_wide)?;
+    }
+    Ok(())
+}
+
+fn print_backups(backups: &[Listed<'_>], is_wide: bool) -> Result<(), Failure> {
     let header = ["BACKUP", "BEGAN", "STATE", "BYTES", "ABSENT", "CLUSTER", "BUCKETS"];
-    let columns = if args.output == Some(Format::Wide) { header.len() } else { 5 };
+    let columns = if is_wide { header.len() } else { 5 };
     let rows = backups.iter().map(|backup| backup.cells().into_iter().take(columns).collect()).collect();
     print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())?;
-    for backup in &backups {
+    for backup in backups {
         backup.problem.iter().for_each(|problem| warn("note:", &format!("{}: {problem}", backup.name)));
     }
     Ok(())
+}
+
+#[derive(Serialize)]
+struct ListedChain {
+    bucket: String,
+    cluster: String,
+    chain: String,
+    state: &'static str,
+    bytes: u64,
+    periods: Vec<Period>,
+    /// The newest point has every write before this time.
+    covers: Option<String>,
+    problem: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Period {
+    from: String,
+    to: String,
+}
+
+impl ListedChain {
+    fn new(chain: &Chain) -> Self {
+        let problem = chain.missing_segments().next().map(|missing| missing.to_string());
+        let covers = chain.points().map(|point| point.covers).max().map(rfc3339);
+        let state = match (&problem, &covers) {
+            (Some(_), _) => "damaged",
+            (None, None) => "unfinished",
+            (None, Some(_)) => "complete",
+        };
+        Self {
+            bucket: chain.name.bucket.to_string(),
+            cluster: chain.name.cluster.clone(),
+            chain: chain.name.to_string(),
+            state,
+            bytes: chain.bytes(),
+            periods: chain
+                .periods()
+                .into_iter()
+                .map(|(from, to)| Period { from: rfc3339(from), to: rfc3339(to) })
+                .collect(),
+            covers,
+            problem,
+        }
+    }
+}
+
+fn print_archives(chains: &[ListedChain], is_wide: bool) -> Result<(), Failure> {
+    let header = ["ARCHIVE", "CHAIN", "STATE", "FROM", "TO", "BYTES", "CLUSTER"];
+    let columns = if is_wide { header.len() } else { 5 };
+    let none = [Period { from: "-".to_owned(), to: "-".to_owned() }];
+    let mut rows = Vec::new();
+    for ListedChain { bucket, cluster, chain, state, bytes, periods, problem, .. } in chains {
+        for Period { from, to } in if periods.is_empty() { &none[..] } else { periods } {
+            let cells = [
+                Cell::new(bucket),
+                Cell::new(chain),
+                state_cell(state),
+                Cell::new(from),
+                Cell::new(to),
+                Cell::new(size(*bytes)),
+                Cell::new(cluster),
+            ];
+            rows.push(cells[..columns].to_vec());
+        }
+        problem.iter().for_each(|problem| warn("note:", problem));
+    }
+    print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())
 }

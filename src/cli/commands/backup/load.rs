@@ -9,12 +9,11 @@ use tokio::sync::mpsc::{self, Sender};
 use super::collection::CollectionWriter;
 use super::restore::RestoreArgs;
 use super::target::Target;
-use crate::cli::backup::{BackupError, Contents};
+use crate::cli::backup::{BackupError, Contents, Manifest};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
 use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::levels::Levels;
-use crate::cli::support::output::{Failure, warn};
-use crate::client::Client;
+use crate::cli::support::output::Failure;
 use crate::datatypes::atomic::{Entry, Register};
 use crate::datatypes::redis::paged;
 use crate::kv::admin::BucketView;
@@ -22,8 +21,7 @@ use crate::kv::batch::MAX_BATCH_OPS;
 use crate::kv::views;
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;
-use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Bucket, Key};
+use crate::protocol::types::{Bucket, Key, Wall};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -33,49 +31,73 @@ enum Work {
     Collection(Key, Entry),
 }
 
+/// Creates a loader that reads and writes at quorum.
+pub(super) fn loader<'a>(target: &Target<'_>, retry_for: Duration, env: &'a Env, progress: &'a Progress) -> Loader<'a> {
+    let levels = Levels::for_write(None, None, Some(Level::Quorum), false);
+    Loader {
+        client: target.client.clone(),
+        bucket: target.bucket.clone(),
+        read: levels.read_options(TIMEOUT),
+        write: levels.write_options(TIMEOUT),
+        retry_for,
+        skips_existing: true,
+        env,
+        progress,
+    }
+}
+
+/// Checks a row against the bucket that it is restored to.
+pub(super) fn check_row(row: Row, limits: &Limits, now: Wall) -> Result<Row, String> {
+    let row = limits.check(row).map_err(|error| error.to_string())?;
+    row.check_attributes(now).map(|()| row).map_err(|error| error.detail)
+}
+
+/// The rows of the next batch.
+#[derive(Default)]
+pub(super) struct Batcher {
+    rows: Batch,
+    bytes: usize,
+}
+
+impl Batcher {
+    /// Adds a row. Returns the previous ones if it does not fit beside them.
+    pub(super) fn push(&mut self, row: Row) -> Option<Batch> {
+        let is_full = self.rows.len() == MAX_BATCH_OPS || self.bytes + row.size() > BATCH_BYTES;
+        let full = if is_full { self.take() } else { None };
+        self.bytes += row.size();
+        self.rows.push((0, row));
+        full
+    }
+
+    pub(super) fn take(&mut self) -> Option<Batch> {
+        Some(std::mem::take(self).rows).filter(|rows| !rows.is_empty())
+    }
+}
+
 pub(super) async fn load(
-    client: &Client,
     args: &RestoreArgs,
+    manifest: &Manifest,
     contents: &Arc<Contents>,
     target: &Target<'_>,
     view: &BucketView,
 ) -> Result<Totals, Failure> {
     let env = Env::real();
     let progress = Arc::new(Progress::for_restore());
-    let retry_for = args.repository.retry_for;
     if target.is_cache() {
         return Ok(progress.finish());
     }
-    // Such a bucket has no conditional write, and a response does not show what the write replaced.
-    if args.skip_existing && view.kind() == Some(BucketKind::LastWriteWins) {
-        let text = format!(
-            "{} has mode=lww, so --skip-existing can replace a value that a client writes during the restore; stop \
-             its writers, or restore --into another bucket",
-            target.bucket
-        );
-        warn("warning:", &text);
-    }
-    let levels = Levels::for_write(None, None, Some(Level::Quorum), false);
-    let loader = Loader {
-        client: client.clone(),
-        bucket: target.bucket.clone(),
-        read: levels.read_options(TIMEOUT),
-        write: levels.write_options(TIMEOUT),
-        retry_for,
-        skips_existing: !args.overwrite,
-        env: &env,
-        progress: &progress,
-    };
+    let loader =
+        Loader { skips_existing: !args.overwrite, ..loader(target, args.repository.retry_for, &env, &progress) };
     let collections = CollectionWriter { loader: &loader, contents, target };
     let (sender, mut queue) = mpsc::channel(1);
     let reader = Reader {
         contents: Arc::clone(contents),
         limits: Limits::of(view),
-        original_limits: target.original_limits(),
-        has_majority: target.manifest.check_majority(&target.source, &args.without).is_ok(),
+        original_limits: target.original.limits.clone(),
+        has_majority: manifest.check_majority(&target.original.bucket, &args.without).is_ok(),
         progress: Arc::clone(&progress),
     };
-    let source = target.source.clone();
+    let source = target.original.bucket.clone();
     let prefix = args.prefix.clone();
     let reading = tokio::task::spawn_blocking(move || reader.read(&source, prefix.as_bytes(), &sender));
     let work = stream::poll_fn(|context| queue.poll_recv(context)).map(Ok);
@@ -107,8 +129,7 @@ impl Reader {
     /// The locks of transactions are ignored: a snapshot has only those of attempts that never committed.
     fn read(&self, bucket: &Bucket, prefix: &[u8], queue: &Sender<Work>) -> Result<(), BackupError> {
         let clock = Env::real().clock;
-        let mut batch = Batch::new();
-        let mut bytes = 0;
+        let mut batcher = Batcher::default();
         for found in self.contents.objects(bucket, prefix).take_while(|_| !queue.is_closed()) {
             let (key, object) = found?;
             let now = clock.wall();
@@ -129,19 +150,12 @@ impl Reader {
                 }
                 continue;
             }
-            let row = match self.limits.check(Row::from_siblings(key.clone(), siblings, self.original_limits.clone())) {
-                Ok(row) => row.check_attributes(now).map(|()| row).map_err(|error| error.detail),
-                Err(error) => Err(error.to_string()),
-            };
+            let values = siblings.into_iter().map(|sibling| (sibling.value, sibling.expires_at));
+            let row = check_row(Row::from_values(key.clone(), values, self.original_limits.clone()), &self.limits, now);
             let Ok(row) = row.inspect_err(|reason| self.progress.reject_key(0, &key, reason)) else { continue };
-            if !batch.is_empty() && (batch.len() == MAX_BATCH_OPS || bytes + row.size() > BATCH_BYTES) {
-                let _closed = queue.blocking_send(Work::Rows(std::mem::take(&mut batch)));
-                bytes = 0;
-            }
-            bytes += row.size();
-            batch.push((0, row));
+            let _closed = batcher.push(row).map(|full| queue.blocking_send(Work::Rows(full)).is_err());
         }
-        let _closed = queue.blocking_send(Work::Rows(batch));
+        let _closed = batcher.take().map(|rest| queue.blocking_send(Work::Rows(rest)).is_err());
         Ok(())
     }
 }

@@ -1,16 +1,21 @@
-//! `quorate backup`: creates, lists, verifies, prunes and restores backups in S3 or a directory.
+//! `quorate backup`: creates, lists, verifies, prunes and restores backups and archives in S3 or a directory.
 
 mod collection;
 mod create;
 mod endpoints;
 mod failure;
 mod fetch;
+mod follow;
 mod list;
 mod load;
+mod original;
+mod points;
 mod progress;
 mod prune;
 mod restore;
+mod restore_at;
 mod target;
+mod undo;
 mod verify;
 
 use std::time::Duration;
@@ -34,6 +39,7 @@ Examples:
   quorate backup list s3://backups/shop
   quorate backup verify s3://backups/shop --name monday
   quorate backup restore s3://backups/shop --name monday --bucket carts
+  quorate backup follow s3://backups/shop --bucket carts
   quorate backup prune s3://backups/shop --keep 7";
 
 const DEFAULT_RETRY: Duration = Duration::from_secs(60);
@@ -49,15 +55,21 @@ enum BackupCommand {
     /// Take a snapshot and upload the files that the URL lacks.
     #[command(after_help = create::HELP)]
     Create(create::CreateArgs),
-    /// List the backups at a URL.
+    /// Store a bucket's changes continuously, so that it can be restored to a time.
+    #[command(after_help = follow::HELP)]
+    Follow(follow::FollowArgs),
+    /// List the backups and archives at a URL.
     #[command(after_help = list::HELP)]
     List(list::ListArgs),
     /// Download a backup and check that it can be restored.
     #[command(after_help = verify::HELP)]
     Verify(verify::VerifyArgs),
-    /// Write a backup's buckets into a running cluster.
+    /// Write a backup's buckets, or a bucket as it was at a time, into a running cluster.
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
+    /// Revert the keys that changed in a period, and have not changed since.
+    #[command(after_help = undo::HELP)]
+    Undo(undo::UndoArgs),
     /// Delete all but the newest backups, and the files that only they need.
     #[command(after_help = prune::PRUNE)]
     Prune(prune::PruneArgs),
@@ -84,9 +96,11 @@ impl RepositoryArgs {
 pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
     match args.command {
         BackupCommand::Create(args) => Box::pin(create::create(args)).await,
+        BackupCommand::Follow(args) => Box::pin(follow::follow(args)).await,
         BackupCommand::List(args) => list::list(args).await,
         BackupCommand::Verify(args) => until_signal(Box::pin(verify::verify(args))).await,
         BackupCommand::Restore(args) => until_signal(Box::pin(restore::restore(args))).await,
+        BackupCommand::Undo(args) => until_signal(Box::pin(undo::undo(args))).await,
         BackupCommand::Prune(args) => Box::pin(prune::prune(args)).await,
         BackupCommand::Delete(args) => Box::pin(prune::delete(args)).await,
     }

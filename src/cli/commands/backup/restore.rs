@@ -9,16 +9,23 @@ use clap::Args;
 use super::endpoints::remove_cut_off;
 use super::fetch::{check_space, fetch_parts};
 use super::load::load;
+use super::original::Original;
+use super::points::{parse_moment, point_json};
+use super::restore_at::restore_at;
 use super::target::Target;
 use super::{RepositoryArgs, warn_of_absent};
+use crate::cli::backup::archive::{Moment, Point};
 use crate::cli::backup::{BackupError, Contents, Manifest};
 use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::commands::dev::ScratchDir;
+use crate::cli::commands::import::Totals;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{Exit, Failure, json, note, print, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
+use crate::kv::admin::BucketView;
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,22 +33,33 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const HELP: &str = "\
 Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and
 expiry times. The cluster may have any size. A bucket that has keys needs --skip-existing or --overwrite; keys that the
-backup lacks always stay. Continue an interrupted restore with --skip-existing. TMPDIR needs room for the whole backup.
-Each bucket also gets the indexes that it had.
+backup lacks always stay. Continue an interrupted restore with --skip-existing. TMPDIR needs room for the whole backup,
+or with --bucket for one member's part and all copies of that bucket.
+Each bucket also gets the indexes that it had. --at needs the archive of `quorate backup follow`.
 With tokens, it needs --admin, and --read, --write and --manage on the buckets.
 
 Examples:
   quorate backup restore s3://backups/shop --name monday --bucket carts
   quorate backup restore s3://backups/shop --name monday --bucket carts --into old-carts --prefix eu/
-  quorate backup restore s3://backups/shop --name monday                 all buckets";
+  quorate backup restore s3://backups/shop --name monday                 all buckets
+  quorate backup restore s3://backups/shop --at 2027-01-31T14:02:00Z --bucket carts --into old-carts";
 
 #[derive(Args, Debug)]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     pub(super) repository: RepositoryArgs,
     /// The backup.
-    #[arg(long)]
-    name: String,
+    #[arg(long, required_unless_present = "at")]
+    name: Option<String>,
+    /// Restore from the archive instead, as the bucket was at this time, such as 2027-01-31T14:02:00Z, or `latest`.
+    #[arg(long, value_name = "TIME", requires = "bucket", conflicts_with_all = ["name", "without"], value_parser = parse_moment)]
+    at: Option<Moment>,
+    /// With --at, use only this chain of `quorate backup list`.
+    #[arg(long, conflicts_with = "name")]
+    pub(super) chain: Option<String>,
+    /// With --at, accept a restore point that is over a minute older than the time.
+    #[arg(long, conflicts_with = "name")]
+    pub(super) accept_gap: bool,
     /// The bucket to restore. Default: all.
     #[arg(long)]
     bucket: Option<String>,
@@ -82,13 +100,22 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     let into = into.transpose()?;
     let client = admin_client(&args.admin)?;
     let repository = args.repository.open().await?;
-    let manifest = repository.backup(&args.name).await?;
+    if let (Some(moment), Some(source)) = (args.at, &only) {
+        return Box::pin(restore_at(&client, &repository, &args, moment, source, into.as_ref().unwrap_or(source)))
+            .await;
+    }
+    let name = args.name.as_deref().unwrap_or_default();
+    let manifest = repository.backup(name).await?;
     let parts = manifest.parts_without(&args.without)?;
     let check_majority =
         |bucket: &Bucket| if args.accept_data_loss { Ok(()) } else { manifest.check_majority(bucket, &args.without) };
     only.iter().try_for_each(check_majority)?;
-    let target_of = |source: &Bucket| Target::new(&client, &manifest, source, into.as_ref().unwrap_or(source));
-    let mut failed = FailedBuckets { client: &client, args: &args, failures: BTreeMap::new() };
+    let target_of = |source: &Bucket| Target {
+        client: &client,
+        original: Original::in_backup(&manifest, source),
+        bucket: into.as_ref().unwrap_or(source).clone(),
+    };
+    let mut failed = FailedBuckets::new(&client, &args);
 
     // Only the download shows the buckets that have no settings, so check the others before it.
     let known = only.clone().map_or_else(|| configured(&manifest), |only| [only].into());
@@ -96,18 +123,22 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
         failed.check(&target_of(source)).await?;
     }
     let scratch = ScratchDir::new("quorate-backup")?;
-    check_space(scratch.path(), parts.iter().map(|part| part.bytes()).sum())?;
+    let sizes = parts.iter().map(|part| part.bytes());
+    check_space(scratch.path(), if only.is_some() { sizes.max().unwrap_or(0) } else { sizes.sum() })?;
     let parts: Vec<_> = (0_u32..).zip(parts).map(|(at, part)| (part, scratch.path().join(at.to_string()))).collect();
-    fetch_parts(&repository, &manifest, &parts, BackupError::is_about_options).await?;
-    let parts: Vec<_> = parts.into_iter().map(|(part, path)| (part.member.clone(), path)).collect();
-    let contents = Arc::new(Contents::open(&manifest.layout, &parts)?);
+    let mut contents = Contents::new(&manifest.layout);
+    fetch_parts(&repository, &manifest, &parts, BackupError::is_about_options, |part, path| {
+        contents.add_part(&part.member, path, only.as_ref())
+    })
+    .await?;
+    let contents = Arc::new(contents);
 
     // A bucket without settings is unknown here if all its records are in the skipped parts.
     let unknown = manifest.check_default_majority(&args.without).err().filter(|_| only.is_none());
     if let Some(cause) = &unknown {
         warn("warning:", &format!("whole buckets may be missing: {cause}"));
     }
-    let mut sources = select(&args.name, &configured(&manifest) | &contents.buckets()?, only)?;
+    let mut sources = select(name, &configured(&manifest) | &contents.buckets, only)?;
     let lacking: Vec<_> =
         sources.iter().filter_map(|source| Some((source.clone(), check_majority(source).err()?))).collect();
     for (source, cause) in &lacking {
@@ -124,22 +155,27 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     targets.retain(|target| !failed.failures.contains_key(&target.bucket));
     // A cache needs its backing bucket.
     targets.sort_by_key(Target::is_cache);
-    restore_all(&client, &args, &contents, &targets, failed).await?;
+    let load = async |target: &Target<'_>, view: &BucketView| load(&args, &manifest, &contents, target, view).await;
+    Box::pin(restore_all(&args, &targets, failed, None, load)).await?;
     warn_of_absent(&manifest);
     let mut causes = lacking.into_iter().map(|(_, cause)| cause).chain(unknown.filter(|_| !args.accept_data_loss));
     causes.next().map_or(Ok(()), |cause| Err(cause.into()))
 }
 
 /// The buckets that a restore has given up on, in order to continue with the others.
-struct FailedBuckets<'a> {
+pub(super) struct FailedBuckets<'a> {
     client: &'a Client,
     args: &'a RestoreArgs,
     failures: BTreeMap<Bucket, Failure>,
 }
 
-impl FailedBuckets<'_> {
+impl<'a> FailedBuckets<'a> {
+    pub(super) const fn new(client: &'a Client, args: &'a RestoreArgs) -> Self {
+        Self { client, args, failures: BTreeMap::new() }
+    }
+
     /// Records a bucket that cannot be restored. Fails if the user must first choose what happens to its keys.
-    async fn check(&mut self, target: &Target<'_>) -> Result<(), Failure> {
+    pub(super) async fn check(&mut self, target: &Target<'_>) -> Result<(), Failure> {
         match Box::pin(target.needs_choice(self.args)).await {
             Ok(false) => Ok(()),
             Ok(true) => {
@@ -189,12 +225,13 @@ fn select(backup: &str, all: BTreeSet<Bucket>, only: Option<Bucket>) -> Result<B
     }
 }
 
-async fn restore_all(
-    client: &Client,
+/// Creates each bucket, has `load` write its keys, and reports the totals. `point` is set for an archive.
+pub(super) async fn restore_all(
     args: &RestoreArgs,
-    contents: &Arc<Contents>,
     targets: &[Target<'_>],
     mut failed: FailedBuckets<'_>,
+    point: Option<&Point<'_>>,
+    mut load: impl AsyncFnMut(&Target<'_>, &BucketView) -> Result<Totals, Failure>,
 ) -> Result<(), Failure> {
     let mut reports = Vec::new();
     let mut rejected = 0;
@@ -206,11 +243,20 @@ async fn restore_all(
             ..failure
         };
         Box::pin(target.warn_of_lower_fencing_tokens()).await;
+        // Such a bucket has no conditional write, and a response does not show what the write replaced.
+        if args.skip_existing && target.original.kind == BucketKind::LastWriteWins {
+            let text = format!(
+                "{} has mode=lww, so --skip-existing can replace a value that a client writes during the restore; stop \
+             its writers, or restore --into another bucket",
+                target.bucket
+            );
+            warn("warning:", &text);
+        }
         let prepared = target.prepare().await;
         let indexed =
             if prepared.is_ok() && !args.no_indexes { Box::pin(target.create_indexes()).await } else { Ok(()) };
         let loaded = match prepared {
-            Ok(view) => Box::pin(load(client, args, contents, target, &view)).await,
+            Ok(view) => Box::pin(load(target, &view)).await,
             Err(failure) => Err(failure),
         };
         let totals = match loaded {
@@ -222,13 +268,18 @@ async fn restore_all(
         };
         note(&format!("{}: {totals}", target.bucket));
         rejected += totals.rejected;
-        reports.push(serde_json::json!({
+        let mut report = serde_json::json!({
             "bucket": target.bucket.as_str(),
             "restored": totals.imported,
             "skipped": totals.skipped,
             "conflicts": totals.conflicts,
             "rejected": totals.rejected,
-        }));
+        });
+        if let Some(point) = point {
+            report["expired"] = totals.expired.into();
+            report["point"] = point_json(point);
+        }
+        reports.push(report);
         if let Err(failure) = indexed {
             failed.record(&target.bucket, failure).await?;
         }

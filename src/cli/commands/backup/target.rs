@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
+use super::original::Original;
 use super::restore::RestoreArgs;
-use crate::cli::backup::Manifest;
 use crate::cli::commands::import::has_keys;
 use crate::cli::commands::index::BucketIndexes;
-use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
 use crate::kv::{Error, ErrorCode};
-use crate::protocol::ring::{BucketKind, BucketSettings};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,33 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const PLACEMENT: [&str; 5] = ["n", "regions", "only_listed_regions", "r", "w"];
 
 pub(super) struct Target<'a> {
-    client: &'a Client,
-    pub(super) manifest: &'a Manifest,
-    /// The bucket in the backup.
-    pub(super) source: Bucket,
+    pub(super) client: &'a Client,
+    pub(super) original: Original,
     pub(super) bucket: Bucket,
 }
 
-impl<'a> Target<'a> {
-    pub(super) fn new(client: &'a Client, manifest: &'a Manifest, source: &Bucket, bucket: &Bucket) -> Self {
-        Self { client, manifest, source: source.clone(), bucket: bucket.clone() }
-    }
-
-    fn original(&self) -> &BucketSettings {
-        self.manifest.layout.settings(&self.source)
-    }
-
-    fn recorded(&self) -> Option<&BucketDetails> {
-        self.manifest.buckets.iter().find(|details| details.view.bucket == self.source.as_str())
-    }
-
-    pub(super) fn original_limits(&self) -> ExportedSettings {
-        let own = self.recorded().map(|details| ExportedSettings::limits_of(&details.view));
-        own.unwrap_or_else(|| self.manifest.default_limits.clone())
-    }
-
+impl Target<'_> {
     pub(super) fn is_cache(&self) -> bool {
-        self.original().kind().is_cache()
+        self.original.kind.is_cache()
     }
 
     /// Returns whether a URL can name the bucket. Only batches reach the others.
@@ -64,21 +44,20 @@ impl<'a> Target<'a> {
             return Ok(view);
         }
         // No bucket is named after a snapshot's random ID, so that one has the defaults.
-        let unused = Bucket::new(&self.manifest.snapshot.id).unwrap_or_else(|_| self.bucket.clone());
+        let unused = Bucket::new(&self.original.id).unwrap_or_else(|_| self.bucket.clone());
         self.client.bucket(&unused, TIMEOUT).await
     }
 
     /// Returns the bucket's settings, unless they or its data keep it from having the original's mode.
     async fn view(&self) -> Result<BucketView, Failure> {
-        let Self { client, bucket, source, .. } = self;
+        let Self { client, bucket, original: Original { bucket: source, .. } } = self;
         let view = self.fetch_view().await.map_err(|error| Failure::from_read_error(&error))?;
         // A new mode would change or hide the keys that the bucket already has.
-        if view.kind() != Some(self.original().kind())
-            && (view.configured || has_keys(client, bucket, "", TIMEOUT).await?)
+        if view.kind() != Some(self.original.kind) && (view.configured || has_keys(client, bucket, "", TIMEOUT).await?)
         {
             let setting =
                 |kind, mode| if kind == Some(BucketKind::Cache) { "role=cache".into() } else { format!("mode={mode}") };
-            let was = setting(Some(self.original().kind()), self.original().mode_name());
+            let was = setting(Some(self.original.kind), &self.original.mode);
             let is = setting(view.kind(), &view.mode);
             let text = format!("{source} has {was} in the backup, but {bucket} exists with {is}");
             let next = format!("restore --into another bucket, or first `quorate bucket delete {bucket}`");
@@ -101,11 +80,11 @@ impl<'a> Target<'a> {
 
     /// Warns if the bucket's new versions can be lower than those that the original's locks have issued.
     pub(super) async fn warn_of_lower_fencing_tokens(&self) {
-        if self.original().kind() != BucketKind::Linearizable {
+        if self.original.kind != BucketKind::Linearizable {
             return;
         }
         let cluster = self.client.status().await.ok().and_then(|status| status.cluster);
-        if cluster != Some(self.manifest.layout.cluster().to_string()) {
+        if cluster.as_ref() != Some(&self.original.cluster) {
             let text = format!(
                 "{} gets new versions in this cluster, so its fencing tokens can be lower than before; stop the old \
                  lock holders and reset the tokens that resources have stored, or use `quorate restore`, which keeps \
@@ -120,7 +99,7 @@ impl<'a> Target<'a> {
     pub(super) async fn prepare(&self) -> Result<BucketView, Failure> {
         let Self { client, bucket, .. } = self;
         let view = self.view().await?;
-        if view.configured || !self.original().is_configured() && view.kind() == Some(self.original().kind()) {
+        if view.configured || !self.original.is_configured && view.kind() == Some(self.original.kind) {
             return Ok(view);
         }
         let guard = Precondition { matches: None, absent: true };
@@ -142,7 +121,7 @@ impl<'a> Target<'a> {
         }
         let mut portable = settings.clone();
         portable.retain(|name, _| !PLACEMENT.contains(&name.as_str()));
-        let excludes_region = self.recorded().is_some_and(|details| {
+        let excludes_region = self.original.details.as_ref().is_some_and(|details| {
             details.only_listed_regions || details.view.regions.values().any(|count| *count == 0)
         });
         // Only the operator can say where such a bucket may be, unless there is no choice.
@@ -173,15 +152,13 @@ impl<'a> Target<'a> {
 
     /// Gives the bucket the original's indexes.
     pub(super) async fn create_indexes(&self) -> Result<(), Failure> {
-        let original = self.manifest.layout.indexes_of(&self.source);
-        let wanted = original.map(|index| (index.name.clone(), index.spec.clone())).collect();
-        BucketIndexes::new(self.client, &self.bucket, TIMEOUT).recreate(wanted).await
+        BucketIndexes::new(self.client, &self.bucket, TIMEOUT).recreate(self.original.indexes.clone()).await
     }
 
     /// Returns the settings that the original had of its own, and the limits that exceed the `defaults` here.
     fn settings(&self, defaults: &BucketView) -> Map<String, Value> {
-        let original = self.original();
-        let recorded = self.recorded();
+        let original = &self.original;
+        let recorded = self.original.details.as_ref();
         let mut settings = recorded.map(BucketDetails::settings).unwrap_or_default();
         let followed = recorded.map_or(&[][..], |details| &details.view.defaults);
         let defaults = serde_json::json!(defaults);
@@ -189,18 +166,15 @@ impl<'a> Target<'a> {
             let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
             is_own && !value.is_null()
         });
-        // During a change of replica counts, the layout has those that reads still used.
-        let n = recorded.map_or(original.n, |details| details.view.n);
-        if n == self.manifest.layout.spec().default_bucket.n && Some(u64::from(n)) <= defaults["n"].as_u64() {
+        if original.n == original.default_n && Some(u64::from(original.n)) <= defaults["n"].as_u64() {
             settings.remove("n");
         }
         if recorded.is_none_or(|details| details.view.regions.is_empty()) {
             settings.remove("regions");
         }
-        // The settings were read after the snapshot, whose layout decides how its records are to be read.
-        settings.insert("mode".to_owned(), original.mode_name().into());
+        settings.insert("mode".to_owned(), original.mode.as_str().into());
         settings.insert("role".to_owned(), original.role.as_str().into());
-        settings.extend(original.delimiter().map(|delimiter| ("group_by".to_owned(), delimiter.to_string().into())));
+        settings.extend(original.group_by.as_deref().map(|delimiter| ("group_by".to_owned(), delimiter.into())));
         settings
     }
 }

@@ -5,6 +5,7 @@ use clap::Args;
 use super::fetch::check_space;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, warn_of_absent};
+use crate::cli::backup::archive::{self, Catalog};
 use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, check_spares, download, verify_part};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::Format;
@@ -13,10 +14,11 @@ use crate::protocol::types::escape;
 
 pub(super) const HELP: &str = "\
 Downloads each member's part, checks every file against its checksum, and reads every record. Needs no running node, and
-room for the largest part in TMPDIR. The exit code is 1 if the backup is damaged.
+room for the largest part in TMPDIR. Without --name, it also reads every segment of the archives. The exit code is 1 if
+anything is damaged.
 
 Examples:
-  quorate backup verify s3://backups/shop                 the newest backup
+  quorate backup verify s3://backups/shop                 the newest backup, and the archives
   quorate backup verify s3://backups/shop --name monday";
 
 #[derive(Args, Debug)]
@@ -31,12 +33,77 @@ pub(super) struct VerifyArgs {
     output: Option<Format>,
 }
 
+/// The result for a backup, or for one chain of an archive.
+#[derive(Default, serde::Serialize)]
+struct Verdict {
+    name: Option<String>,
+    intact: bool,
+    absent: Vec<String>,
+    problems: Vec<String>,
+    /// The amount that was read.
+    #[serde(skip)]
+    extent: String,
+}
+
+impl Verdict {
+    fn text(&self) -> String {
+        let name = escape::field(self.name.as_deref().unwrap_or_default());
+        let lines: String = self.problems.iter().map(|problem| format!("  {}\n", escape::field(problem))).collect();
+        if self.intact { format!("{name}: ok ({})\n", self.extent) } else { format!("{name}: FAILED\n{lines}") }
+    }
+}
+
 pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
     let repository = args.repository.open().await?;
-    let name = match args.name {
-        Some(name) => name,
-        None => newest(&repository).await?,
+    let (name, archives) = match args.name {
+        Some(name) => (Some(name), Vec::new()),
+        None => (newest(&repository).await?, verify_archives(&repository).await?),
     };
+    let backup = match name {
+        Some(name) => Some(verify_backup(&repository, name).await?),
+        None if archives.is_empty() => {
+            let text = format!("there is no complete backup at {}", repository.location);
+            return Err(Failure::new(Exit::NotFound, text, "`quorate backup list URL`"));
+        }
+        None => None,
+    };
+    let is_intact = backup.iter().chain(&archives).all(|verdict| verdict.intact);
+    if args.output == Some(Format::Json) {
+        let mut document = serde_json::json!(backup.as_ref().unwrap_or(&Verdict::default()));
+        document["intact"] = is_intact.into();
+        if !archives.is_empty() {
+            document["archives"] = serde_json::json!(archives);
+        }
+        print(&json(&document)?)?;
+    } else {
+        print(backup.iter().chain(&archives).map(Verdict::text).collect::<String>().as_bytes())?;
+    }
+    if let Some(Verdict { name: Some(name), intact: false, .. }) = backup {
+        let next =
+            "delete any changed object from the store, because later backups would share it, and create a new backup";
+        return Err(Failure::new(Exit::Failed, format!("backup {name} is damaged"), next));
+    }
+    let next = "put the original back, or delete the damaged segment and restart the follower to begin a new chain";
+    if is_intact { Ok(()) } else { Err(Failure::new(Exit::Failed, "an archive is damaged", next)) }
+}
+
+async fn verify_archives(repository: &Repository) -> Result<Vec<Verdict>, Failure> {
+    let mut verdicts = Vec::new();
+    for chain in Catalog::of_all_buckets(repository).await?.chains {
+        let meter = Meter::default();
+        let problems = with_progress("verify", &meter, archive::verify(repository, &chain, &meter)).await?;
+        verdicts.push(Verdict {
+            name: Some(format!("chain {} of {}", chain.name, chain.name.bucket)),
+            intact: problems.is_empty(),
+            absent: Vec::new(),
+            problems: problems.iter().map(ToString::to_string).collect(),
+            extent: format!("{} restore points, {}", chain.points().count(), size(chain.bytes())),
+        });
+    }
+    Ok(verdicts)
+}
+
+async fn verify_backup(repository: &Repository, name: String) -> Result<Verdict, Failure> {
     let manifest = repository.backup(&name).await?;
     let stored = repository.stored().await?;
     let meter = Meter::default();
@@ -45,41 +112,27 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
     for part in &manifest.parts {
         let scratch = [ScratchDir::new("quorate-backup")?, ScratchDir::new("quorate-verify")?];
         check_space(scratch[0].path(), part.bytes())?;
-        let checked = check(&repository, &stored, &manifest, part, &scratch, &meter);
+        let checked = check(repository, &stored, &manifest, part, &scratch, &meter);
         problems.extend(with_progress("verify", &meter, checked).await?.iter().map(ToString::to_string));
     }
     if problems.is_empty() {
-        problems.extend(check_spares(&repository, &stored, &manifest).await?.iter().map(ToString::to_string));
-    }
-    if args.output == Some(Format::Json) {
-        let intact = problems.is_empty();
-        let absent = absent_names(&manifest);
-        print(&json(&serde_json::json!({"name": name, "intact": intact, "absent": absent, "problems": problems}))?)?;
-    } else if problems.is_empty() {
-        let parts = manifest.parts.len();
-        let files = manifest.files().count();
-        print(format!("{name}: ok ({parts} parts, {files} files, {})\n", size(meter.total())).as_bytes())?;
-    } else {
-        let lines: String = problems.iter().map(|problem| format!("  {}\n", escape::field(problem))).collect();
-        print(format!("{name}: FAILED\n{lines}").as_bytes())?;
+        problems.extend(check_spares(repository, &stored, &manifest).await?.iter().map(ToString::to_string));
     }
     warn_of_absent(&manifest);
-    let next =
-        "delete any changed object from the store, because later backups would share it, and create a new backup";
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::new(Exit::Failed, format!("backup {name} is damaged"), next))
-    }
+    Ok(Verdict {
+        name: Some(name),
+        intact: problems.is_empty(),
+        absent: absent_names(&manifest).into_iter().map(str::to_owned).collect(),
+        problems,
+        extent: format!("{} parts, {} files, {}", manifest.parts.len(), manifest.files().count(), size(meter.total())),
+    })
 }
 
 /// Fails if a manifest is unreadable, because that one may be the newest.
-async fn newest(repository: &Repository) -> Result<String, Failure> {
+async fn newest(repository: &Repository) -> Result<Option<String>, Failure> {
     let complete = repository.manifests().await?.into_iter().filter(|(record, _)| record.is_complete());
     let dated = complete.map(|(record, manifest)| Ok((manifest?.began, record.name().to_owned())));
-    let newest = dated.collect::<Result<Vec<_>, BackupError>>()?.into_iter().max().map(|(_, name)| name);
-    let none = || format!("there is no complete backup at {}", repository.location);
-    newest.ok_or_else(|| Failure::new(Exit::NotFound, none(), "`quorate backup list URL`"))
+    Ok(dated.collect::<Result<Vec<_>, BackupError>>()?.into_iter().max().map(|(_, name)| name))
 }
 
 async fn check(

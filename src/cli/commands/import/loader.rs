@@ -146,6 +146,31 @@ impl Loader<'_> {
         self.insist(append).await.map_err(|error| Error { detail: format!("line {line}: {}", error.detail), ..error })
     }
 
+    /// Replaces only the versions that a read has shown with a row. Returns whether the key also has a client's new value.
+    #[cfg(feature = "backup")]
+    pub(crate) async fn replace(&self, row: Row, read: &ReadAnswer) -> Result<bool, Error> {
+        let pending = PendingRow { line: 0, row, step: Step::Read, replays: 0, has_begun: true, first_attempt: None };
+        let mut siblings = 0;
+        for version in 0..pending.row.writes() {
+            let first_attempt = std::cell::Cell::new(None);
+            let write = async || {
+                let now = self.env.clock.now();
+                let retry_age = first_attempt.get().map(|first| now.since(first));
+                let request = WriteRequest {
+                    retry_age,
+                    ..self.write_request(&pending, &read.context, version, !read.siblings.is_empty())
+                };
+                let written = Box::pin(self.client.submit(request)).await;
+                if written.as_ref().is_err_and(|error| error.outcome != Outcome::NotApplied) {
+                    first_attempt.set(first_attempt.get().or(Some(now)));
+                }
+                written
+            };
+            siblings = self.insist(write).await?.sibling_count as usize;
+        }
+        Ok(siblings > pending.row.versions.len())
+    }
+
     /// Repeats a request for up to `retry_for` while it fails for a reason that may pass.
     pub(crate) async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
         let clock = &self.env.clock;
@@ -247,25 +272,42 @@ impl Loader<'_> {
         let Step::Write { context, version: position, has_value } = &pending.step else {
             return Operation::Get(id, self.read.clone()).into();
         };
+        let request = self.write_request(pending, context, *position, *has_value);
+        if request.value.is_none() && request.patch.is_none() {
+            Operation::Delete(id, request.options).into()
+        } else {
+            BatchItem::Write(request)
+        }
+    }
+
+    /// Builds the write of a row's version or update at `position`.
+    fn write_request(
+        &self,
+        pending: &PendingRow,
+        context: &ContextToken,
+        position: usize,
+        has_value: bool,
+    ) -> WriteRequest {
         let row = &pending.row;
-        let version = &row.versions[if row.updates.is_empty() { *position } else { 0 }];
+        let id = ObjectId::new(self.bucket.clone(), row.key.clone());
+        let version = &row.versions[if row.updates.is_empty() { position } else { 0 }];
         let idempotency_key = (pending.replays < MAX_REPLAYS || !row.updates.is_empty())
-            .then(|| idempotency_key(context, row, version, *position));
+            .then(|| idempotency_key(context, row, version, position));
         let options = WriteOptions { context: Some(context.clone()), idempotency_key, ..self.write.clone() };
-        let request = match (row.updates.get(*position).cloned(), version.value.clone()) {
-            (Some(update), _) if *position > 0 => WriteRequest::update(id, update),
+        let request = match (row.updates.get(position).cloned(), version.value.clone()) {
+            (Some(update), _) if position > 0 => WriteRequest::update(id, update),
             // Clearing an absent key would leave it absent, instead of empty.
             (Some(contents), _) if !has_value && contents == Update::new() => WriteRequest::update(id, contents),
             (Some(contents), _) => WriteRequest::update(id, contents.clear()),
             (None, Some(value)) => WriteRequest::put(id, value),
-            (None, None) => return Operation::Delete(id, options).into(),
+            (None, None) => return WriteRequest::delete(id).with_options(options),
         };
         let retry_age = pending.first_attempt.map(|at| self.env.clock.now().since(at));
         let request = WriteRequest { retry_age, ignores_limits: row.exceeds_limits, ..request };
-        BatchItem::Write(match version.expiry {
+        match version.expiry {
             Expiry::After(ttl) => request.with_options(WriteOptions { ttl, ..options }),
             Expiry::At(at) => request.with_options(options).with_expiry(at),
-        })
+        }
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct Totals {
     /// Keys that a client wrote while they were restored, and that have both values as siblings.
     #[serde(skip)]
     pub(crate) conflicts: u64,
-    expired: u64,
+    pub(crate) expired: u64,
     retries: u64,
     dry_run: bool,
     /// Whether the file lacks lines of an export.
@@ -125,7 +125,7 @@ impl Progress {
         totals.conflicts += 1;
     }
 
-    pub(super) fn add_expired(&self) {
+    pub(crate) fn add_expired(&self) {
         self.totals().expired += 1;
     }
 

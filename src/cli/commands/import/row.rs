@@ -83,14 +83,15 @@ impl Row {
         if row.values().next().is_some() { Ok(row) } else { Err(FieldError::NoValue) }
     }
 
-    /// Creates the row of a key whose siblings are given newest first.
+    /// Creates the row of a key from its values and their expiry times, newest first. `None` stands for a delete.
     #[cfg(feature = "backup")]
-    pub(crate) fn from_siblings(key: Key, siblings: Vec<SiblingView>, settings: ExportedSettings) -> Self {
-        let version = |SiblingView { value, expires_at, .. }| Version {
-            value,
-            expiry: expires_at.map_or(Expiry::After(Lifetime::Forever), Expiry::At),
-        };
-        let versions = siblings.into_iter().rev().map(version).collect();
+    pub(crate) fn from_values(
+        key: Key,
+        values: impl DoubleEndedIterator<Item = (Option<Value>, Option<Wall>)>,
+        settings: ExportedSettings,
+    ) -> Self {
+        let expiry = |expires_at: Option<Wall>| expires_at.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
+        let versions = values.rev().map(|(value, expires_at)| Version { value, expiry: expiry(expires_at) }).collect();
         Self {
             key,
             versions,

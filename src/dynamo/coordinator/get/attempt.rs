@@ -64,7 +64,8 @@ impl ReadAttempt {
         hints: HintReplies,
     ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
         let FirstRound { ranking, open_quorum, started, local, asked, pending, received, timer } = first_round;
-        let ReadRequirements { votes, hold, repair, floor } = requirements;
+        let ReadRequirements { votes, hold, repair, floor, required } = requirements;
+        let votes = votes.including(&required);
         let plan = ReadPlan {
             hold: hold.clone(),
             votes,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::ChangeLog;
 use super::record::StoredLog;
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::env::{Buggify, bugs};
+use crate::platform::env::{Bug, Buggify, bugs};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::changes::{LogGrowth, LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::protocol::ring::FeedId;
@@ -39,8 +39,11 @@ impl Replica {
         let Some(log) = logs.active_log(request.feed) else {
             return Ok(LogPage { status: LogStatus::UnknownFeed.into(), ..LogPage::default() });
         };
-        if request.start() != LogStart::After {
-            // A batch that was prepared before the feed began has no record, so the initial scan must see it.
+        // An uncommitted record hides the later ones, whose writes may have been acknowledged.
+        let waits = request.wants_all_commits && !self.inner.buggify.injects(Bug::PageIgnoresHiddenRecords);
+        let hidden_until = log.state.lock().pending.back().filter(|_| waits).map(|record| record.end.offset);
+        // A batch that was prepared before the feed began has no record, so the initial scan must see it.
+        if request.start() != LogStart::After || hidden_until.is_some() {
             self.wait_for_prepared_commits().await?;
         }
         let (trimmed, head, end_layout) = {
@@ -48,11 +51,26 @@ impl Replica {
             let next_layout = state.pending.front().map(|record| record.layout);
             (state.trimmed, state.head, next_layout.unwrap_or_else(|| logs.layout.load(Ordering::Acquire)))
         };
-        let at_head =
-            LogPage { status: LogStatus::Read.into(), end: head, end_layout, head: head.offset, ..LogPage::default() };
+        let has_all_commits = request.wants_all_commits && hidden_until.is_none_or(|end| end <= head.offset);
+        let at_head = LogPage {
+            status: LogStatus::Read.into(),
+            end: head,
+            end_layout,
+            head: head.offset,
+            has_all_commits,
+            ..LogPage::default()
+        };
         match request.start() {
             LogStart::Oldest => Ok(LogPage { end: trimmed, end_layout: 0, ..at_head }),
             LogStart::After if request.after != head => self.scan_log(log, request.clone(), at_head).await,
+            LogStart::Newest if request.overlap_ms > 0 => {
+                let since = self.inner.clock.wall().0.saturating_sub(request.overlap_ms);
+                let end = self.run_read(PartitionId(log.feed.bucket_id as u32), move |storage| {
+                    StoredLog { storage, feed: log.feed }
+                        .last_record_where(trimmed, head.offset, |record| record.end.time < since)
+                });
+                Ok(LogPage { end: end.await??, ..at_head })
+            }
             LogStart::After | LogStart::Newest => Ok(at_head),
         }
     }

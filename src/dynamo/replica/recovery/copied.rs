@@ -9,10 +9,12 @@ use crate::dynamo::replica::hints::{Hint, hint_key, target_of};
 use crate::dynamo::replica::place::{Place, name_of};
 use crate::dynamo::replica::upkeep::class::bucket_prefix;
 use crate::dynamo::replica::upkeep::gc::GcStates;
-use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, prefix_end};
+
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Objects in the order of their keys.
 pub(crate) type Objects<'a> = Box<dyn Iterator<Item = Result<(Key, Object), StorageError>> + 'a>;
@@ -53,6 +55,40 @@ impl CopiedStore {
         })?;
         let hint_targets = first_hints.iter().filter_map(|key| Some(target_of(key)?.0)).collect();
         Ok(Self { gc: GcStates::open(&*storage, partitions)?, storage, hint_targets, first_hints })
+    }
+
+    /// Copies the objects and hints of some ranges to an empty store, and reads from that one instead.
+    pub(crate) fn extract(
+        self,
+        ranges: impl Iterator<Item = KeyRange>,
+        to: Box<dyn Storage>,
+    ) -> Result<Self, StorageError> {
+        let mut batch = Batch::new();
+        let mut bytes = 0;
+        let mut put = |keyspace, key: Bytes, value: Bytes| {
+            bytes += key.len() + value.len();
+            batch.put(keyspace, key, value);
+            if bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            to.commit(std::mem::take(&mut batch), Durability::Os).map(drop)
+        };
+        for range in ranges {
+            for entry in scan_prefix(&*self.storage, Keyspace::Index, &range.front) {
+                let (stored, indexed) = entry?;
+                let Some(record) = self.storage.get(Keyspace::Objects, &stored)? else { continue };
+                put(Keyspace::Index, stored.clone(), indexed)?;
+                put(Keyspace::Objects, stored, record)?;
+            }
+            for target in &self.hint_targets {
+                for entry in scan_prefix(&*self.storage, Keyspace::Hints, &hint_key(*target, &range.front)) {
+                    entry.and_then(|(key, hint)| put(Keyspace::Hints, key, hint))?;
+                }
+            }
+        }
+        to.commit(batch, Durability::Os)?;
+        Ok(Self { storage: to, ..self })
     }
 
     /// Returns the buckets and generations of all objects and hints.
@@ -147,4 +183,32 @@ fn skip_through(
         next = prefix_end(&key[..visit(&key).min(key.len())]);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::env::Entropy;
+    use crate::platform::storage::memory::MemoryStorage;
+
+    #[test]
+    fn extract_keeps_only_the_objects_and_hints_of_its_ranges() {
+        let empty = || Box::new(MemoryStorage::ephemeral(Entropy::seeded(1).into()));
+        let range = |bucket, key| KeyRange::new(PartitionId(0), &Bucket::new(bucket).unwrap(), 0, key);
+        let mut batch = Batch::new();
+        for bucket in ["kept", "other"] {
+            let stored = range(bucket, b"k").front;
+            batch.put(Keyspace::Hints, hint_key(StoreId::from_bits(1), &stored), bucket);
+            batch.put(Keyspace::Index, stored.clone(), bucket);
+            batch.put(Keyspace::Objects, stored, bucket);
+        }
+        let whole = empty();
+        whole.commit(batch, Durability::Os).unwrap();
+        let part = CopiedStore::open(whole, 1).unwrap().extract([range("kept", b"")].into_iter(), empty()).unwrap();
+        for keyspace in [Keyspace::Hints, Keyspace::Index, Keyspace::Objects] {
+            let values: Vec<_> =
+                part.storage.scan(keyspace, Unbounded, Unbounded).map(|entry| entry.unwrap().1).collect();
+            assert_eq!(values, ["kept"]);
+        }
+    }
 }

@@ -42,6 +42,12 @@ pub(crate) struct ReadLog {
     /// Requests the partitions in which the store missed a GC round of this layout version or a later one.
     #[prost(uint64, tag = "6")]
     pub(crate) missed_gc_since: u64,
+    /// Requests [`LogPage::has_all_commits`].
+    #[prost(bool, tag = "7")]
+    pub(crate) wants_all_commits: bool,
+    /// Moves [`LogStart::Newest`] back by this many milliseconds, as far as the log reaches.
+    #[prost(uint64, tag = "8")]
+    pub(crate) overlap_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
@@ -97,6 +103,9 @@ pub(crate) struct LogPage {
     /// Identifies the store's process, within which the log never rewinds. Zero before 0.4.0.
     #[prost(uint64, tag = "9")]
     pub(crate) run: u64,
+    /// Whether `head` is past every write that the store had committed when the request arrived. False before 0.7.0.
+    #[prost(bool, tag = "10")]
+    pub(crate) has_all_commits: bool,
 }
 
 impl Extension for ReadLog {

@@ -44,6 +44,7 @@ fn undo_in_steps(cluster: &Cluster, store: &Store, model: &mut Model, before: &M
         ("us/deleted-later", "changed_since"),
         ("us/recreated", "changed_since"),
         ("us/early", "changed_before"),
+        ("us/early-delete", "changed_before"),
     ];
     assert_undo(cluster, store, model, &format!("{period} --dry-run"), &actions);
     model.assert_matches(&live_rows(cluster, model.bucket));
@@ -89,15 +90,17 @@ async fn undo_reverts_only_the_changes_of_the_period_in_every_mode() {
     let follow = |model: &Model| Follower::start(&cluster, &store, model.bucket);
     let changed = ["eu/changed", BINARY_KEY, "us/changed-again", "us/deleted-later"];
     for model in &mut models {
-        for path in changed.into_iter().chain(["eu/untouched", "us/deleted?ttl=7d", "us/recreated"]) {
+        for path in changed.into_iter().chain(["eu/untouched", "us/deleted?ttl=7d", "us/early-delete", "us/recreated"])
+        {
             model.write(&cluster, path, 1).await;
             model.write(&cluster, path, 2).await;
         }
     }
     wait_for_points(&store, &mut Vec::from_iter(models.iter().map(follow))).await;
-    // No follower runs now, so the point before the period lacks this write.
+    // No follower runs now, so the point before the period lacks these changes.
     for model in &mut models {
         model.write(&cluster, "us/early", 3).await;
+        model.delete(&cluster, "us/early-delete").await;
     }
     let before = models.clone();
 

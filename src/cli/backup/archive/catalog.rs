@@ -1,0 +1,234 @@
+//! The chains of an archive, as a listing shows them, and the choice of a point.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use object_store::path::Path;
+
+use super::ArchiveError;
+use super::name::{self, ARCHIVE, ChainName, SegmentName};
+use crate::cli::backup::{BackupError, Repository};
+use crate::kv::wire::date::rfc3339;
+use crate::protocol::types::{Bucket, Wall};
+
+/// The largest distance between a time and its point that needs no `--accept-gap`.
+const MAX_GAP: Duration = Duration::from_secs(60);
+
+/// A time that a user has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Moment {
+    At(Wall),
+    Latest,
+}
+
+/// The segments that descend from one initial scan. Several followers fork it into a tree.
+pub(crate) struct Chain {
+    pub(crate) name: ChainName,
+    /// The segments and their sizes.
+    pub(super) segments: BTreeMap<SegmentName, u64>,
+}
+
+/// A state that can be restored.
+#[derive(Clone, Copy)]
+pub(crate) struct Point<'a> {
+    pub(crate) chain: &'a Chain,
+    pub(super) segment: SegmentName,
+    /// It has the writes that a majority had stored before this time.
+    pub(crate) covers: Wall,
+    /// It has no write that began after this time.
+    pub(crate) ends: Wall,
+}
+
+impl Point<'_> {
+    pub(crate) fn check_near(&self, time: Wall) -> Result<(), ArchiveError> {
+        let nearest = if self.covers < time { self.covers } else { self.ends };
+        if nearest.min(time) + MAX_GAP < nearest.max(time) { Err(ArchiveError::Gap { time, nearest }) } else { Ok(()) }
+    }
+}
+
+impl Chain {
+    pub(crate) fn points(&self) -> impl Iterator<Item = Point<'_>> {
+        self.segments.keys().filter_map(|segment| {
+            Some(Point { chain: self, segment: *segment, covers: segment.covers?, ends: segment.ends })
+        })
+    }
+
+    /// Returns the segment that was stored last.
+    pub(super) fn head(&self) -> SegmentName {
+        self.segments.keys().max_by_key(|segment| segment.ends).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segments.values().sum()
+    }
+
+    fn parent_of(&self, child: &SegmentName) -> Result<Option<SegmentName>, ArchiveError> {
+        let Some(sequence) = child.sequence.checked_sub(1) else { return Ok(None) };
+        let id = child.parent;
+        match self.segments.range(SegmentName { sequence, id, ..SegmentName::default() }..).next() {
+            Some((found, _)) if found.sequence == sequence && found.id == id => Ok(Some(*found)),
+            _ => Err(ArchiveError::Missing(format!("{}/{sequence:010}-{id:016x}-*", self.name.directory()))),
+        }
+    }
+
+    /// Returns a segment's ancestors and then the segment itself.
+    pub(super) fn lineage(&self, mut last: SegmentName) -> Result<Vec<SegmentName>, ArchiveError> {
+        let mut lineage = vec![last];
+        while let Some(parent) = self.parent_of(&last)? {
+            lineage.push(parent);
+            last = parent;
+        }
+        lineage.reverse();
+        Ok(lineage)
+    }
+
+    pub(crate) fn missing_segments(&self) -> impl Iterator<Item = ArchiveError> {
+        self.segments.keys().filter_map(|segment| self.parent_of(segment).err())
+    }
+
+    /// Returns the first and last time of each period in which every time has a near point.
+    pub(crate) fn periods(&self) -> Vec<(Wall, Wall)> {
+        let mut points: Vec<_> = self.points().filter(|point| point.check_near(point.ends).is_ok()).collect();
+        points.sort_by_key(|point| point.ends);
+        let periods = points.chunk_by(|point, next| point.check_near(next.ends).is_ok());
+        periods.map(|points| (points[0].ends, points[points.len() - 1].ends)).collect()
+    }
+}
+
+/// Chains in the order of their buckets, clusters and numbers.
+pub(crate) struct Catalog {
+    pub(crate) chains: Vec<Chain>,
+}
+
+impl Catalog {
+    pub(crate) async fn of_all_buckets(repository: &Repository) -> Result<Self, BackupError> {
+        Self::list(repository, ARCHIVE.into()).await
+    }
+
+    pub(super) async fn of_cluster(
+        repository: &Repository,
+        cluster: &str,
+        bucket: &Bucket,
+    ) -> Result<Self, BackupError> {
+        Self::list(repository, format!("{ARCHIVE}/{cluster}/{bucket}").into()).await
+    }
+
+    /// Lists the chains of a bucket in all clusters, or only the chain `only`.
+    pub(crate) async fn of_bucket(
+        repository: &Repository,
+        bucket: &Bucket,
+        only: Option<&str>,
+    ) -> Result<Self, BackupError> {
+        let listed = repository.store.list_with_delimiter(Some(&ARCHIVE.into())).await;
+        let mut chains = Vec::new();
+        for cluster in
+            listed.map_err(|error| repository.error(&error))?.common_prefixes.iter().filter_map(Path::filename)
+        {
+            chains.extend(Self::of_cluster(repository, cluster, bucket).await?.chains);
+        }
+        chains.retain(|chain| only.is_none_or(|only| chain.name.to_string() == only));
+        match only {
+            Some(only) if chains.is_empty() => Err(ArchiveError::NoChain(only.to_owned()).into()),
+            _ => Ok(Self { chains }),
+        }
+    }
+
+    async fn list(repository: &Repository, directory: Path) -> Result<Self, BackupError> {
+        let mut found: BTreeMap<ChainName, BTreeMap<SegmentName, u64>> = BTreeMap::new();
+        let mut first_pass = None;
+        loop {
+            let mut objects = repository.store.list(Some(&directory));
+            while let Some(object) = objects.try_next().await.map_err(|error| repository.error(&error))? {
+                let Some((chain, segment)) = name::parse(&object.location) else { continue };
+                let is_older = |first: &Self| {
+                    first.chains.iter().any(|known| {
+                        known.name == chain
+                            && known.segments.last_key_value().is_some_and(|(last, _)| segment.sequence < last.sequence)
+                    })
+                };
+                if first_pass.as_ref().is_none_or(is_older) {
+                    found.entry(chain).or_default().insert(segment, object.size);
+                }
+            }
+            let chains = found.iter().map(|(name, segments)| Chain { name: name.clone(), segments: segments.clone() });
+            let catalog = Self { chains: chains.collect() };
+            // A listing beside a follower can show a new segment without its parent, which a second listing then has.
+            if first_pass.is_some() || catalog.chains.iter().flat_map(Chain::missing_segments).next().is_none() {
+                return Ok(catalog);
+            }
+            first_pass = Some(catalog);
+        }
+    }
+
+    fn points(&self) -> impl Iterator<Item = Point<'_>> {
+        self.chains.iter().flat_map(Chain::points)
+    }
+
+    /// Returns the newest point that has no write from after `moment`.
+    pub(crate) fn point_before(&self, bucket: &Bucket, moment: Moment) -> Result<Point<'_>, ArchiveError> {
+        let first = self.points().map(|point| point.ends).min().ok_or_else(|| ArchiveError::NoPoint(bucket.clone()))?;
+        let time = match moment {
+            Moment::At(time) => time,
+            Moment::Latest => self.points().map(|point| point.ends).max().unwrap_or(first),
+        };
+        let recency = |point: &Point<'_>| (point.covers, point.ends);
+        let candidates: Vec<_> = self
+            .chains
+            .iter()
+            .filter_map(|chain| chain.points().filter(|point| point.ends <= time).max_by_key(recency))
+            .collect();
+        let best = candidates.iter().copied().max_by_key(recency).ok_or(ArchiveError::TooEarly { time, first })?;
+        for other in &candidates {
+            let both = || format!("{}, and {}", describe(other), describe(&best));
+            if other.chain.name.cluster != best.chain.name.cluster
+                && (matches!(moment, Moment::Latest) || other.check_near(time).is_ok())
+            {
+                return Err(ArchiveError::SeveralClusters(both()));
+            }
+        }
+        for later in candidates.iter().filter(|point| point.chain.name.repeats_time) {
+            let had_passed =
+                |point: &&Point<'_>| point.chain.name < later.chain.name && point.chain.head().ends >= time;
+            if let Some(earlier) = candidates.iter().find(had_passed) {
+                return Err(ArchiveError::RepeatedTime(format!("{}, and {}", describe(earlier), describe(later))));
+            }
+        }
+        // If the next segment lacks its parent, that may have been a better point.
+        let next = best.chain.segments.keys().filter(|segment| segment.ends > time).min_by_key(|segment| segment.ends);
+        next.filter(|_| time > best.ends).map(|next| best.chain.parent_of(next)).transpose()?;
+        Ok(best)
+    }
+
+    /// Returns the first point that has all writes before `time`, in the cluster of `earlier`.
+    pub(crate) fn point_covering(&self, earlier: &Point<'_>, time: Wall) -> Result<Point<'_>, ArchiveError> {
+        let points = || self.points().filter(|point| point.chain.name.cluster == earlier.chain.name.cluster);
+        let newest = points().map(|point| point.covers).max().unwrap_or(earlier.covers);
+        points()
+            .filter(|point| point.covers >= time)
+            .min_by_key(|point| point.ends)
+            .ok_or(ArchiveError::TooLate { time, newest })
+    }
+
+    /// Returns the end of the previous chain, if `point` is in one that could not continue it.
+    pub(crate) fn interruption_before(&self, point: &Point<'_>) -> Option<Wall> {
+        let began = point.chain.points().map(|point| point.covers).min()?;
+        let previous =
+            self.points().filter(|other| other.chain.name < point.chain.name).map(|other| other.ends).max()?;
+        (previous < began).then_some(previous)
+    }
+
+    /// Returns the chains that ended before `oldest`, apart from the newest one that can be restored.
+    pub(super) fn expired(&self, oldest: Wall) -> impl Iterator<Item = &Chain> {
+        let is_usable = |chain: &&Chain| chain.head().covers.is_some() && chain.lineage(chain.head()).is_ok();
+        let kept = self.chains.iter().rfind(is_usable).map(|chain| &chain.name);
+        let is_dispensable =
+            move |chain: &Chain| kept.is_some_and(|kept| *kept != chain.name) || chain.points().next().is_none();
+        self.chains.iter().filter(move |chain| chain.head().ends < oldest && is_dispensable(chain))
+    }
+}
+
+fn describe(point: &Point<'_>) -> String {
+    let name = &point.chain.name;
+    format!("chain {name} of cluster {} has a point at {}", name.cluster, rfc3339(point.ends))
+}

@@ -1,0 +1,164 @@
+//! The content of a segment: [`MAGIC`], a checksum of its path and the rest, a version byte, and gzipped JSON lines. The
+//! first line is the [`Header`], and each other one a [`Row`].
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use object_store::path::Path;
+use serde::{Deserialize, Serialize};
+
+use super::ArchiveError;
+use crate::cli::backup::download::read_object;
+use crate::cli::backup::{BackupError, Repository};
+use crate::cli::export_format::{ExportedKey, ExportedSettings};
+use crate::datatypes::redis::is_summary;
+use crate::kv::{Change, ChangeCursor, Value};
+use crate::protocol::types::{Key, Wall};
+
+const MAGIC: &[u8] = b"quorate archive\n";
+const VERSION: u8 = 1;
+/// The limit of a segment, also after decompression. A full segment plus a page with the largest object is smaller.
+const MAX_BYTES: usize = 1 << 30;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Header {
+    /// The position in the feed after the rows.
+    pub(super) cursor: ChangeCursor,
+    /// The prefix of all keys in the chain.
+    pub(crate) prefix: String,
+    /// The bucket's settings and indexes.
+    pub(crate) bucket: serde_json::Value,
+}
+
+/// One event of the feed. A delete has no siblings.
+#[derive(Serialize, Deserialize)]
+struct Row {
+    export: ExportedKey,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_ms: Option<u64>,
+}
+
+/// The state of a key at a point.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct KeyState {
+    pub(crate) key: Key,
+    /// The live values with their expiry times, newest first.
+    pub(crate) values: Vec<(Value, Option<Wall>)>,
+    pub(crate) etag: Option<String>,
+    /// The time of the newest value's write or of the delete, if it is known.
+    pub(crate) written: Option<Wall>,
+}
+
+impl KeyState {
+    pub(super) const fn absent(key: Key) -> Self {
+        Self { key, values: Vec::new(), etag: None, written: None }
+    }
+
+    pub(super) fn decode(line: &[u8]) -> Option<Self> {
+        let Row { export, etag, written_ms } = serde_json::from_slice(line).ok()?;
+        let mut state = Self { key: export.key().ok()?, values: Vec::new(), etag, written: written_ms.map(Wall) };
+        for sibling in export.siblings {
+            let expires_at = sibling.expires_at().ok()?;
+            state.values.push((sibling.into_value().ok()??, expires_at));
+        }
+        Some(state)
+    }
+
+    /// Returns whether the key is a Redis collection above `max_value`, of which the feed has only a summary.
+    pub(crate) fn is_omitted(&self) -> bool {
+        self.values.iter().any(|(value, _)| is_summary(value.content_type.as_deref()))
+    }
+
+    pub(crate) fn remove_expired(&mut self, now: Wall) {
+        self.values.retain(|(_, expires_at)| expires_at.is_none_or(|at| at > now));
+    }
+}
+
+impl From<Change> for KeyState {
+    fn from(change: Change) -> Self {
+        let siblings = change.values.unwrap_or_default();
+        Self {
+            key: change.key,
+            etag: change.etag.map(|etag| etag.to_string()),
+            written: siblings.iter().map(|sibling| sibling.written_at).max(),
+            values: siblings.into_iter().filter_map(|sibling| Some((sibling.value?, sibling.expires_at))).collect(),
+        }
+    }
+}
+
+pub(super) fn append_row(rows: &mut Vec<u8>, change: Change) {
+    let siblings = change.values.unwrap_or_default();
+    let row = Row {
+        etag: change.etag.map(|etag| etag.to_string()),
+        written_ms: siblings.iter().map(|sibling| sibling.written_at).max().or(change.deleted_at).map(|at| at.0),
+        export: ExportedKey::new(&change.key, siblings, ExportedSettings::default()),
+    };
+    append_line(rows, &row);
+}
+
+fn append_line(lines: &mut Vec<u8>, document: &impl Serialize) {
+    serde_json::to_writer(&mut *lines, document).expect("strings serialize to a Vec");
+    lines.push(b'\n');
+}
+
+fn checksum(path: &Path, body: &[u8]) -> [u8; 32] {
+    blake3::Hasher::new().update(path.as_ref().as_bytes()).update(body).finalize().into()
+}
+
+pub(super) fn encode(path: &Path, header: &Header, rows: &[u8]) -> Vec<u8> {
+    let mut first_line = Vec::new();
+    append_line(&mut first_line, header);
+    let mut encoder = GzEncoder::new(vec![VERSION], Compression::fast());
+    let written = encoder.write_all(&first_line).and_then(|()| encoder.write_all(rows));
+    let body = written.and_then(|()| encoder.finish()).expect("a Vec accepts every write");
+    [MAGIC, &checksum(path, &body), &body].concat()
+}
+
+/// A downloaded segment that has not been checked yet.
+pub(super) struct Segment {
+    pub(super) path: Path,
+    pub(super) bytes: Vec<u8>,
+}
+
+impl Segment {
+    pub(super) async fn download(repository: &Repository, path: Path) -> Result<Self, BackupError> {
+        let mut segment = Self { path: path.clone(), bytes: Vec::new() };
+        let append = |piece: &[u8]| {
+            segment.bytes.extend_from_slice(piece);
+            if segment.bytes.len() > MAX_BYTES { Err(segment.damaged("it is too large").into()) } else { Ok(()) }
+        };
+        if read_object(repository, &path, append).await? {
+            Ok(segment)
+        } else {
+            Err(ArchiveError::Missing(path.into()).into())
+        }
+    }
+
+    /// Checks the whole segment. Returns its header, and each row's key and line, oldest first.
+    pub(super) fn decode(&self) -> Result<(Header, Vec<(Key, Bytes)>), ArchiveError> {
+        let parts = self.bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
+        let intact = parts.filter(|(sum, body)| **sum == checksum(&self.path, body));
+        let (_, body) = intact.ok_or_else(|| self.damaged("its checksum does not match"))?;
+        let compressed =
+            body.strip_prefix(&[VERSION]).ok_or_else(|| ArchiveError::NewerFormat(self.path.to_string()))?;
+        let mut text = Vec::new();
+        let length = GzDecoder::new(compressed).take(MAX_BYTES as u64).read_to_end(&mut text);
+        if !length.is_ok_and(|length| length < MAX_BYTES) {
+            return Err(self.damaged("it cannot be decompressed"));
+        }
+        let text = Bytes::from(text);
+        let mut lines = text.split_inclusive(|byte| *byte == b'\n');
+        let header = lines.next().and_then(|line| serde_json::from_slice(line).ok());
+        let rows = lines.map(|line| Some((KeyState::decode(line)?.key, text.slice_ref(line)))).collect();
+        header.zip(rows).ok_or_else(|| self.damaged("a line is malformed"))
+    }
+
+    fn damaged(&self, cause: &str) -> ArchiveError {
+        ArchiveError::Damaged { segment: self.path.to_string(), cause: cause.to_owned() }
+    }
+}

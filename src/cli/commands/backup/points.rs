@@ -1,0 +1,75 @@
+//! The parts that `restore --at` and `undo` share: times, the description of a point, and its rows.
+
+use super::load::check_row;
+use super::original::Original;
+use crate::cli::backup::archive::{ArchiveError, KeyState, Moment, Point};
+use crate::cli::backup::{BackupError, Repository};
+use crate::cli::commands::import::{Limits, Row};
+use crate::cli::support::output::warn;
+use crate::kv::wire::date::{parse_rfc3339, rfc3339};
+use crate::platform::env::Env;
+use crate::protocol::types::Wall;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TimeError {
+    #[error("a time without a zone is ambiguous; add Z for UTC, or an offset such as +01:00")]
+    NoZone,
+    #[error("expected a date, a time with seconds, and a zone, such as 2027-01-31T14:02:00Z")]
+    Malformed,
+    #[error("that time is in the future; it is now {}", rfc3339(*.0))]
+    Future(Wall),
+}
+
+pub(super) fn parse_time(text: &str) -> Result<Wall, TimeError> {
+    let now = Env::real().clock.wall();
+    // `date -Ins` separates the fraction with a comma.
+    let text = text.trim().replace(',', ".");
+    match parse_rfc3339(&text) {
+        Some(time) if time > now => Err(TimeError::Future(now)),
+        Some(time) => Ok(time),
+        None if parse_rfc3339(&format!("{text}Z")).is_some() => Err(TimeError::NoZone),
+        None => Err(TimeError::Malformed),
+    }
+}
+
+pub(super) fn parse_moment(text: &str) -> Result<Moment, TimeError> {
+    if text == "latest" { Ok(Moment::Latest) } else { parse_time(text).map(Moment::At) }
+}
+
+pub(super) fn describe(point: &Point<'_>) -> String {
+    format!("every write before {}, and none after {}", rfc3339(point.covers), rfc3339(point.ends))
+}
+
+pub(super) fn point_json(point: &Point<'_>) -> serde_json::Value {
+    let chain = point.chain.name.to_string();
+    serde_json::json!({ "chain": chain, "covers": rfc3339(point.covers), "ends": rfc3339(point.ends) })
+}
+
+/// Returns the bucket's settings at a point, and the prefix of the keys that are both archived and `wanted`.
+pub(super) async fn original_at(
+    repository: &Repository,
+    point: &Point<'_>,
+    wanted: &str,
+) -> Result<(Original, String), BackupError> {
+    let header = point.header(repository).await?;
+    let original = Original::in_archive(point.chain, &header);
+    let original = original.ok_or_else(|| ArchiveError::NewerFormat(format!("in chain {}", point.chain.name)))?;
+    if wanted.starts_with(&header.prefix) {
+        return Ok((original, wanted.to_owned()));
+    }
+    if !header.prefix.starts_with(wanted) {
+        return Err(ArchiveError::OtherPrefix(header.prefix).into());
+    }
+    warn("note:", &format!("this archive has only the keys with the prefix {:?}", header.prefix));
+    Ok((original, header.prefix))
+}
+
+/// Returns the row that gives a key this state, or the reason that it cannot be written.
+pub(super) fn row_of(state: KeyState, original: &Original, limits: &Limits, now: Wall) -> Result<Row, String> {
+    if state.is_omitted() {
+        return Err("the archive omits a Redis collection above max_value; restore it from a backup".to_owned());
+    }
+    let delete = state.values.is_empty().then_some((None, None));
+    let values = state.values.into_iter().map(|(value, expires_at)| (Some(value), expires_at));
+    check_row(Row::from_values(state.key, values.chain(delete), original.limits.clone()), limits, now)
+}
