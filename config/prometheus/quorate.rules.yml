@@ -376,6 +376,13 @@ groups:
           severity: warning
         annotations:
           summary: "The last complete backup began more than 26 hours ago."
+      - alert: QuorateArchiveBehind
+        expr: quorate_archive_point_age_seconds > 120 or up{job="quorate-archive"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The follower {{ $labels.instance }} is down, or its newest restore point is over two minutes old."
 
   - name: quorate-security
     rules:

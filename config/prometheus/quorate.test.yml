@@ -491,6 +491,27 @@ tests:
           - labels: '{alertname="QuorateBackupTooOld"}'
             value: 1
 
+  - name: one follower keeps up, one falls behind and one is down
+    interval: 1m
+    input_series:
+      - series: up{job="quorate", instance="alpha:7401"}
+        values: 1x20
+      - series: quorate_archive_point_age_seconds{job="quorate-archive", instance="a:7409", bucket="a"}
+        values: 30x20
+      - series: quorate_archive_point_age_seconds{job="quorate-archive", instance="b:7409", bucket="b"}
+        values: 5+60x20
+      - series: up{job="quorate-archive", instance="c:7409"}
+        values: 1 0x19
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QuorateArchiveBehind"}'
+            value: 2
+
   - name: change feeds fail on one node and rarely on another
     interval: 1m
     input_series:

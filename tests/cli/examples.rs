@@ -131,6 +131,13 @@ fn the_guide_to_indexes_works() {
     run_page_at("docs/guides/indexes.md", include_str!("../../docs/guides/indexes.md"), 2, base);
 }
 
+#[cfg(feature = "backup")]
+#[test]
+fn the_guide_undoes_its_mistake() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/point-in-time.md", include_str!("../../docs/guides/point-in-time.md"), 6, base);
+}
+
 #[test]
 fn the_guide_to_changes_works() {
     let (_dev, base) = Process::dev();

@@ -12,7 +12,7 @@ const RULES: &str = "config/prometheus/quorate.rules.yml";
 const DASHBOARD: &str = "config/grafana/dashboards/quorate.json";
 const COOKBOOK: &str = "docs/guides/failure-cookbook.md";
 
-/// Returns the Prometheus names of all series that a node exports.
+/// Returns the Prometheus names of all series that a node or a follower exports.
 fn series() -> BTreeSet<String> {
     let text = Metrics::new().text();
     let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
@@ -27,6 +27,7 @@ fn series() -> BTreeSet<String> {
             };
             endings.iter().map(move |ending| format!("{name}{ending}"))
         })
+        .chain(["quorate_archive_point_age_seconds".to_owned()])
         .collect()
 }
 

@@ -385,9 +385,14 @@ fn kubectl_accepts_the_kustomizations() {
 }
 
 #[test]
-fn backup_job_reaches_the_pods_as_a_client_of_the_same_version() {
+fn backup_job_and_follower_reach_the_pods_as_clients_of_the_same_version() {
     let job = yaml::document(&read("packaging/kubernetes-backup/cronjob.yaml"));
-    let pod = &job["spec"]["jobTemplate"]["spec"]["template"];
+    check_client_pod(&job["spec"]["jobTemplate"]["spec"]["template"], "kubernetes-backup");
+    let follower = yaml::document(&read("packaging/kubernetes-archive/deployment.yaml"));
+    check_client_pod(&follower["spec"]["template"], "kubernetes-archive");
+}
+
+fn check_client_pod(pod: &serde_json::Value, directory: &str) {
     assert_eq!(pod["metadata"]["labels"]["quorate-client"], "true");
     assert_ne!(pod["metadata"]["labels"]["app.kubernetes.io/component"], "node");
     let endpoints = pod["spec"]["containers"][0]["env"][0]["value"].as_str().unwrap();
@@ -396,7 +401,7 @@ fn backup_job_reaches_the_pods_as_a_client_of_the_same_version() {
         read("packaging/kubernetes/statefulset.yaml")
             .contains(&endpoints.replace(&client.to_string(), &peer.to_string()))
     );
-    let images = yaml::document(&read("packaging/kubernetes-backup/kustomization.yaml"))["images"].clone();
+    let images = yaml::document(&read(&format!("packaging/{directory}/kustomization.yaml")))["images"].clone();
     assert_eq!(images[0]["newTag"], env!("CARGO_PKG_VERSION"));
 }
 
@@ -558,7 +563,8 @@ fn systemd_rates_the_unit_as_sandboxed() {
 fn systemd_accepts_the_unit() {
     let dir = tempfile::tempdir().unwrap();
     // systemd-analyze checks that the executable exists.
-    let units = ["./quorate.service", "./quorate-backup.service", "./quorate-backup.timer"];
+    let units =
+        ["./quorate.service", "./quorate-backup.service", "./quorate-backup.timer", "./quorate-follow@.service"];
     for unit in units {
         let text =
             read(&format!("packaging/systemd/{unit}")).replace("/usr/bin/quorate", env!("CARGO_BIN_EXE_quorate"));

@@ -1,4 +1,4 @@
-//! The proposer's steps. They follow `src/features/atomic/batch.rs` and `src/dynamo/replica/register.rs`.
+//! The proposer's steps. They follow `src/features/atomic/batch.rs` and `src/dynamo/replica/requests/register.rs`.
 
 use super::bug::Bug;
 use super::history::Outcome;
