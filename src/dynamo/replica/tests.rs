@@ -400,7 +400,7 @@ async fn recovery_keeps_a_decodable_record_despite_a_stale_index() {
     // The leaf is recomputed in the background, also after a restart.
     disk.kill();
     let node = start_replica(&disk);
-    node.replica.complete_census(place("k").partition, leaves::no_rest).await.unwrap();
+    node.replica.complete_census(place("k").partition, upkeep::leaves::no_rest).await.unwrap();
     let grid = crate::protocol::ring::Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
 }

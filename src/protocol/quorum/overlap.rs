@@ -67,7 +67,11 @@ mod tests {
                 let reads = quorums(replicas, read.0, read.1);
                 let writes = quorums(replicas, write.0, write.1);
                 let always = reads.iter().all(|read| writes.iter().all(|write| read & write != 0));
-                assert_eq!(overlaps(replicas, read, write), always, "{replicas:?} {read:?} {write:?}");
+                assert_eq!(
+                    overlaps(replicas, read.0, read.1, write.0, write.1),
+                    always,
+                    "{replicas:?} {read:?} {write:?}"
+                );
             }
         }
     }

@@ -479,7 +479,7 @@ mod tests {
                     let value = get(key + 1).repeat(*reads) + if *closed { "" } else { "GET /v1/kv" };
                     let length = value.len();
                     let put = "PUT /v1/kv/b/put HTTP/1.1\r\nHost: x\r\n";
-                    if chunked && length > 0 {
+                    if *chunked && length > 0 {
                         format!("{put}transfer-encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n0\r\n\r\n")
                     } else {
                         format!("{put}Content-Length: {length}\r\n\r\n{value}")

@@ -61,7 +61,7 @@ impl TestReplica {
     }
 
     fn assert_consistent(&self) {
-        let audit = audit(&**self.replica.storage(), Grid::new(8).unwrap()).unwrap();
+        let audit = audit::audit(&**self.replica.storage(), Grid::new(8).unwrap()).unwrap();
         assert_eq!(audit.wrong, Vec::<String>::new());
     }
 }
