@@ -317,9 +317,9 @@ impl Reaper {
             let mut memory = self.lock_state();
             memory.due.insert(partition, env.clock.now() + pause);
             if waits == GcBacklog::default() {
-                drop(memory.backlog.remove(&partition))
+                memory.backlog.remove(&partition);
             } else {
-                drop(memory.backlog.insert(partition, waits))
+                memory.backlog.insert(partition, waits);
             }
         }
         drop(claim);

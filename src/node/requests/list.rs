@@ -201,13 +201,10 @@ impl PageBuilder<'_> {
         let object = found.object.as_ref().filter(|_| self.plan.values);
         let context = object.and_then(|object| {
             if object.is_register() {
-                if found.digest == ETag::from(object.register_version()).digest {
-                    // The coordinator gives a version that is known to be chosen as the ETag.
-
-                    Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
-                } else {
-                    None
-                }
+                // The coordinator gives a version that is known to be chosen as the ETag.
+                let is_chosen = found.digest == ETag::from(object.register_version()).digest;
+                is_chosen
+                    .then(|| Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
             } else if object.is_mergeable() {
                 Some(tokens_of(self.token_keys, &id, self.generation, object).0)
             } else {

@@ -200,9 +200,9 @@ pub(super) fn run(seed: u64, coverage: &mut Coverage, beside: impl AsyncFnOnce(&
     })
 }
 
-pub(super) fn seeds() -> std::ops::Range<u64> {
+pub(super) fn seeds(first: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = number("QUORATE_SEED").unwrap_or(1);
+    let first = number("QUORATE_SEED").unwrap_or(first);
     first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(2, 400))
 }
 
@@ -210,7 +210,7 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 fn no_seed_leaves_a_mirror_different() {
     let mut coverage = Coverage::default();
     let failures: Vec<_> =
-        seeds().filter_map(|seed| Some((seed, run(seed, &mut coverage, async |_, _| {}).err()?))).collect();
+        seeds(1).filter_map(|seed| Some((seed, run(seed, &mut coverage, async |_, _| {}).err()?))).collect();
     eprintln!("{coverage:?}");
     assert!(failures.is_empty(), "replay with QUORATE_SEED=n QUORATE_SEEDS=1: {failures:#?}");
     assert!(coverage.writes > 0 && coverage.events > 0, "{coverage:?}");

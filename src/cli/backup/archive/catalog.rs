@@ -1,6 +1,6 @@
 //! The chains of an archive, as a listing shows them, and the choice of a point.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -63,11 +63,12 @@ impl Chain {
         self.segments.values().sum()
     }
 
+    /// An empty object counts as missing.
     fn parent_of(&self, child: &SegmentName) -> Result<Option<SegmentName>, ArchiveError> {
         let Some(sequence) = child.sequence.checked_sub(1) else { return Ok(None) };
         let id = child.parent;
         match self.segments.range(SegmentName { sequence, id, ..SegmentName::default() }..).next() {
-            Some((found, _)) if found.sequence == sequence && found.id == id => Ok(Some(*found)),
+            Some((found, 1..)) if found.sequence == sequence && found.id == id => Ok(Some(*found)),
             _ => Err(ArchiveError::Missing(format!("{}/{sequence:010}-{id:016x}-*", self.name.directory()))),
         }
     }
@@ -81,6 +82,17 @@ impl Chain {
         }
         lineage.reverse();
         Ok(lineage)
+    }
+
+    /// Returns the points that have all their ancestors.
+    pub(super) fn whole_points(&self) -> impl Iterator<Item = Point<'_>> {
+        let mut whole = BTreeSet::new();
+        for segment in self.segments.keys() {
+            if self.parent_of(segment).is_ok_and(|parent| parent.is_none_or(|parent| whole.contains(&parent))) {
+                whole.insert(*segment);
+            }
+        }
+        self.points().filter(move |point| whole.contains(&point.segment))
     }
 
     pub(crate) fn missing_segments(&self) -> impl Iterator<Item = ArchiveError> {
@@ -194,6 +206,14 @@ impl Catalog {
                 return Err(ArchiveError::RepeatedTime(format!("{}, and {}", describe(earlier), describe(later))));
             }
         }
+        if let Err(missing) = best.chain.lineage(best.segment) {
+            // Another follower's point will do, if it is from after the damage and nearly as new.
+            let orphans = best.chain.segments.keys().filter(|segment| best.chain.parent_of(segment).is_err());
+            let damaged_at = orphans.map(|segment| segment.ends).min().unwrap_or(best.ends);
+            let chains = self.chains.iter().filter(|chain| chain.name.cluster == best.chain.name.cluster);
+            let others = chains.flat_map(Chain::whole_points).filter(|point| (damaged_at..=time).contains(&point.ends));
+            return others.max_by_key(recency).filter(|point| point.check_near(best.ends).is_ok()).ok_or(missing);
+        }
         // If the next segment lacks its parent, that may have been a better point.
         let next = best.chain.segments.keys().filter(|segment| segment.ends > time).min_by_key(|segment| segment.ends);
         next.filter(|_| time > best.ends).map(|next| best.chain.parent_of(next)).transpose()?;
@@ -210,20 +230,22 @@ impl Catalog {
             .ok_or(ArchiveError::TooLate { time, newest })
     }
 
-    /// Returns the end of the previous chain, if `point` is in one that could not continue it.
-    pub(crate) fn interruption_before(&self, point: &Point<'_>) -> Option<Wall> {
-        let began = point.chain.points().map(|point| point.covers).min()?;
-        let previous =
-            self.points().filter(|other| other.chain.name < point.chain.name).map(|other| other.ends).max()?;
-        (previous < began).then_some(previous)
+    /// Returns the period between a chain and the previous one, if the follower could not continue that.
+    pub(crate) fn interruption_before(&self, chain: &Chain) -> Option<(Wall, Wall)> {
+        let began = chain.segments.first_key_value()?.0.ends;
+        let is_earlier = |other: &Point<'_>| {
+            other.chain.name.cluster == chain.name.cluster && other.chain.name.number < chain.name.number
+        };
+        let previous = self.points().filter(is_earlier).map(|other| other.ends).max()?;
+        (previous < began).then_some((previous, began))
     }
 
-    /// Returns the chains that ended before `oldest`, apart from the newest one that can be restored.
+    /// Returns the chains that ended before `oldest`, if they have no point or a whole later chain reaches back that far.
     pub(super) fn expired(&self, oldest: Wall) -> impl Iterator<Item = &Chain> {
-        let is_usable = |chain: &&Chain| chain.head().covers.is_some() && chain.lineage(chain.head()).is_ok();
-        let kept = self.chains.iter().rfind(is_usable).map(|chain| &chain.name);
-        let is_dispensable =
-            move |chain: &Chain| kept.is_some_and(|kept| *kept != chain.name) || chain.points().next().is_none();
+        let reaches_back =
+            |chain: &&Chain| chain.points().any(|point| point.ends < oldest) && chain.lineage(chain.head()).is_ok();
+        let kept = self.chains.iter().rfind(reaches_back).map(|chain| &chain.name);
+        let is_dispensable = move |chain: &Chain| kept > Some(&chain.name) || chain.points().next().is_none();
         self.chains.iter().filter(move |chain| chain.head().ends < oldest && is_dispensable(chain))
     }
 }

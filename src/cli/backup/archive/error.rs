@@ -15,12 +15,14 @@ pub(crate) enum ArchiveError {
     TooEarly { time: Wall, first: Wall },
     #[error("{} is after the newest restore point, which has the writes before {}", rfc3339(*.time), rfc3339(*.newest))]
     TooLate { time: Wall, newest: Wall },
-    #[error("the restore point nearest to {} is from {}, over a minute away", rfc3339(*.time), rfc3339(*.nearest))]
+    #[error("the restore point nearest to {} is from {}, and the changes between them are unknown", rfc3339(*.time), rfc3339(*.nearest))]
     Gap { time: Wall, nearest: Wall },
     #[error("the time is ambiguous, because several clusters have archived this bucket: {0}")]
     SeveralClusters(String),
     #[error("the time is ambiguous, because the clock was set back and passed it twice: {0}")]
     RepeatedTime(String),
+    #[error("the bucket may have been purged or lost between {} and {}, when its feed was interrupted", rfc3339(*.from), rfc3339(*.to))]
+    Interrupted { from: Wall, to: Wall },
     #[error("the segment {0} is missing")]
     Missing(String),
     #[error("the segment {segment} is damaged: {cause}")]

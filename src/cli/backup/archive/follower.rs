@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectStoreExt as _;
 
 use super::name::{ChainName, SegmentName};
 use super::segment::{self, Header, Segment};
@@ -107,6 +108,7 @@ pub(crate) struct Follower {
     /// Oldest first. There are two while a new chain has no point yet.
     chains: Vec<OpenChain>,
     has_resumed: bool,
+    is_finishing: bool,
     next_upkeep: Mono,
     /// The segments that remain to be pruned, from the back.
     expired: Vec<object_store::path::Path>,
@@ -124,6 +126,7 @@ impl Follower {
             options,
             chains: Vec::new(),
             has_resumed: false,
+            is_finishing: false,
             next_upkeep,
             expired: Vec::new(),
             newest_point: None,
@@ -136,6 +139,11 @@ impl Follower {
         self.newest_point
     }
 
+    /// Makes the following steps store a point as soon as they can.
+    pub(crate) const fn finish(&mut self) {
+        self.is_finishing = true;
+    }
+
     /// Reads one page for each chain that is due, and returns the time until the next is. `bucket` has the bucket's current
     /// settings. A step that fails can be repeated, but one that is dropped needs a new follower.
     pub(crate) async fn step(&mut self, kv: &dyn Kv, bucket: &serde_json::Value) -> Result<Duration, BackupError> {
@@ -144,7 +152,7 @@ impl Follower {
         }
         let mut result = Ok(());
         for mut chain in std::mem::take(&mut self.chains) {
-            let is_due = chain.due <= self.env.clock.now();
+            let is_due = self.is_finishing || chain.due <= self.env.clock.now();
             match if is_due { self.extend(&mut chain, kv, bucket).await } else { Ok(true) } {
                 Ok(false) => continue,
                 Ok(true) => {}
@@ -152,15 +160,19 @@ impl Follower {
             }
             self.chains.push(chain);
         }
-        // The old chain ends once it has passed the new one's first point, so that a gap between chains means an interruption.
-        if matches!(&self.chains[..], [old, new] if new.first_point.is_some() && old.head.map(|head| head.ends) >= new.first_point)
+        // The old chain ends once it has overlapped the new one, so that a gap between chains means an interruption.
+        if matches!(&self.chains[..], [old, new] if new.first_point.is_some() && old.stored_covers() > new.first_point)
         {
             self.chains.remove(0);
         }
         result?;
-        if let Err(error) = self.upkeep().await {
-            self.notes.push(format!("cannot prune the archive: {error}"));
-            self.expired.clear();
+        match self.upkeep().await {
+            Err(error @ BackupError::Archive(ArchiveError::OtherPrefix(_))) => return Err(error),
+            Err(error) => {
+                self.notes.push(format!("cannot prune the archive: {error}"));
+                self.expired.clear();
+            }
+            Ok(()) => {}
         }
         let now = self.env.clock.now();
         Ok(self.chains.iter().map(|chain| chain.due.since(now)).min().unwrap_or(self.options.interval))
@@ -241,11 +253,17 @@ impl Follower {
         Ok(())
     }
 
-    async fn resume(&mut self, chain: &Chain) -> Result<OpenChain, BackupError> {
+    /// Reads the header of a chain's newest segment, and fails if it has another prefix.
+    async fn newest_header(&self, chain: &Chain) -> Result<Header, BackupError> {
         let (header, _) = Segment::download(&self.repository, chain.name.path_of(&chain.head())).await?.decode()?;
         if header.prefix != self.options.prefix {
             return Err(ArchiveError::OtherPrefix(header.prefix).into());
         }
+        Ok(header)
+    }
+
+    async fn resume(&mut self, chain: &Chain) -> Result<OpenChain, BackupError> {
+        let header = self.newest_header(chain).await?;
         let mut open = OpenChain { header: Some(header), ..OpenChain::new(chain.name.clone(), self.env.clock.now()) };
         chain.lineage(chain.head())?.into_iter().for_each(|segment| open.add_stored(segment, chain.segments[&segment]));
         self.newest_point = self.newest_point.max(open.covers);
@@ -294,7 +312,10 @@ impl Follower {
             !chain.rows.is_empty() || has_new_settings || chain.stored_covers().is_none() && coverage.complete;
         let has_caught_up = coverage.complete || !page.more;
         let silence = self.options.interval.saturating_mul(SILENT_INTERVALS).min(MAX_SILENCE);
-        if has_news && has_caught_up || chain.head.is_none_or(|head| head.ends + silence <= chain.ends) {
+        if (has_news && has_caught_up)
+            || (self.is_finishing && coverage.complete)
+            || chain.head.is_none_or(|head| head.ends + silence <= chain.ends)
+        {
             self.store(chain).await?;
         }
         if has_caught_up {
@@ -318,12 +339,14 @@ impl Follower {
         let bytes = encoded.len() as u64;
         self.repository.put(&path, encoded).await?;
         if chain.first_point.is_none() {
-            let stored = crate::cli::support::output::size(chain.scan_bytes + bytes);
+            let stored = indicatif::HumanBytes(chain.scan_bytes + bytes);
             let state = if name.covers.is_some() { "has its first restore point" } else { "has no restore point yet" };
             self.notes.push(format!("chain {} {state}, after {stored}", chain.name));
         }
-        // Another follower may have pruned the chain while this one was paused.
-        if chain.head.is_some_and(|head| head.ends + self.options.keep < self.env.clock.wall()) {
+        // An operator may have deleted the chain, or another follower pruned it while this one was paused.
+        if let Some(parent) = chain.head
+            && self.repository.store.head(&chain.name.path_of(&parent)).await.is_err()
+        {
             self.next_upkeep = self.env.clock.now();
         }
         chain.rows = Vec::new();
@@ -338,6 +361,12 @@ impl Follower {
         if let Some(open) = self.chains.first().filter(|_| self.next_upkeep <= self.env.clock.now()) {
             self.next_upkeep = self.env.clock.now() + UPKEEP_INTERVAL.min(keep / 4);
             let catalog = Catalog::of_cluster(&self.repository, &open.name.cluster, bucket).await?;
+            // Followers that start at the same moment find no chain to compare their prefixes with.
+            for twin in
+                catalog.chains.iter().filter(|chain| chain.name.number == open.name.number && chain.name != open.name)
+            {
+                self.newest_header(twin).await?;
+            }
             // This time has been compared with the cluster's, unlike the clock's present reading.
             let oldest = Wall(open.ends.0.saturating_sub(keep.as_millis() as u64));
             let is_closed = |chain: &&Chain| self.chains.iter().all(|open| open.name != chain.name);

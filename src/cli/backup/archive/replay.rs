@@ -11,7 +11,7 @@ use super::segment::{Header, KeyState, Segment};
 use super::{ArchiveError, Chain, Point};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::types::Key;
+use crate::protocol::types::{Key, Wall};
 
 const CONCURRENT_DOWNLOADS: usize = 8;
 /// A keyspace whose keys need no particular form.
@@ -22,6 +22,7 @@ const ROWS: Keyspace = Keyspace::Meta;
 enum Side {
     Later = 0,
     Earlier = 1,
+    AfterLater = 2,
 }
 
 impl Side {
@@ -34,6 +35,8 @@ impl Side {
 pub(crate) struct Difference {
     pub(crate) earlier: KeyState,
     pub(crate) later: KeyState,
+    /// The time of the last value that the chain has after the later point.
+    pub(crate) written_again: Option<Wall>,
 }
 
 pub(crate) struct Replay<'a> {
@@ -46,6 +49,16 @@ pub(crate) struct Replay<'a> {
 }
 
 impl Point<'_> {
+    /// Returns whether the next segment shows that the bucket still had this state at `time`.
+    pub(crate) async fn lasts_until(&self, repository: &Repository, time: Wall) -> Result<bool, BackupError> {
+        let next = self
+            .chain
+            .points()
+            .find(|next| next.segment.parent == self.segment.id && next.ends >= time && next.covers > self.covers);
+        let Some(next) = next else { return Ok(false) };
+        Ok(Segment::download(repository, self.chain.name.path_of(&next.segment)).await?.decode()?.1.is_empty())
+    }
+
     pub(crate) async fn header(&self, repository: &Repository) -> Result<Header, BackupError> {
         Ok(Segment::download(repository, self.chain.name.path_of(&self.segment)).await?.decode()?.0)
     }
@@ -80,11 +93,16 @@ impl Replay<'_> {
             Ok(has_later_row || changes.is_none())
         };
         self.apply(earlier.chain, &base, Side::Earlier, may_differ).await?;
+        let newest = later.chain.whole_points().max_by_key(|point| point.ends).unwrap_or(*later);
+        let mut rest = later.chain.lineage(newest.segment)?;
+        rest.retain(|segment| segment.ends > later.ends);
+        let is_compared = |key: &Key, _: &mut Batch| Ok(self.storage.get(ROWS, &Side::Later.key(key))?.is_some());
+        self.apply(later.chain, &rest, Side::AfterLater, is_compared).await?;
         let compare = |later: KeyState| {
-            let stored = Side::Earlier.key(&later.key);
-            let earlier = decode(&stored, &self.storage.get(ROWS, &stored)?.unwrap_or_default())?;
+            let earlier = self.state(Side::Earlier, &later.key)?;
+            let written_again = self.state(Side::AfterLater, &later.key)?.written;
             let differs = earlier.values != later.values || earlier.is_omitted() && earlier.etag != later.etag;
-            Ok(differs.then_some(Difference { earlier, later }))
+            Ok(differs.then_some(Difference { earlier, later, written_again }))
         };
         Ok(self.later_states().filter_map(move |later| later.and_then(compare).transpose()))
     }
@@ -100,6 +118,12 @@ impl Replay<'_> {
         while let Some(segment) = downloads.try_next().await? {
             let mut batch = Batch::new();
             for (key, line) in segment.decode()?.1 {
+                // A failed condition also logs an absent key, so only a value proves a later write.
+                if matches!(side, Side::AfterLater)
+                    && KeyState::decode(&line).is_some_and(|state| state.values.is_empty())
+                {
+                    continue;
+                }
                 if key.as_bytes().starts_with(self.prefix.as_bytes()) && is_wanted(&key, &mut batch)? {
                     batch.put(ROWS, side.key(&key), line);
                 }
@@ -107,6 +131,11 @@ impl Replay<'_> {
             self.storage.commit(batch, Durability::Os)?;
         }
         Ok(())
+    }
+
+    fn state(&self, side: Side, key: &Key) -> Result<KeyState, StorageError> {
+        let stored = side.key(key);
+        decode(&stored, &self.storage.get(ROWS, &stored)?.unwrap_or_default())
     }
 
     fn later_states(&self) -> impl Iterator<Item = Result<KeyState, BackupError>> {

@@ -54,6 +54,15 @@ fn missing_point_is_not_replaced_by_an_older_one() {
 }
 
 #[test]
+fn second_follower_stands_in_for_a_chain_with_an_empty_segment() {
+    let mut catalog = Catalog { chains: vec![chain("c", 1, &[10, 20, 30]), chain("c", 2, &[5, 25])] };
+    assert_eq!(covers_at(&catalog, 35).unwrap(), 30);
+    *catalog.chains[0].segments.first_entry().unwrap().get_mut() = 0;
+    assert_eq!(covers_at(&catalog, 35).unwrap(), 25);
+    assert!(matches!(covers_at(&catalog, 22), Err(ArchiveError::Missing(_))));
+}
+
+#[test]
 fn time_of_two_clusters_or_of_a_clock_that_was_set_back_is_ambiguous() {
     let clusters = Catalog { chains: vec![chain("c", 1, &[10, 20]), chain("d", 1, &[15, 200])] };
     assert_eq!([12, 210].map(|time| covers_at(&clusters, time).unwrap()), [10, 200]);
@@ -72,10 +81,11 @@ fn pruning_keeps_the_newest_whole_chain() {
     let mut catalog = Catalog { chains: vec![chain("c", 1, &[10]), chain("c", 2, &[20]), chain("c", 3, &[30, 40])] };
     let expired =
         |catalog: &Catalog, oldest| catalog.expired(Wall(oldest)).map(|chain| chain.name.number).collect::<Vec<_>>();
-    assert_eq!(expired(&catalog, 15_000), [1]);
+    assert!(expired(&catalog, 15_000).is_empty(), "only the first chain has the state at that time");
+    assert_eq!(expired(&catalog, 25_000), [1]);
     assert_eq!(expired(&catalog, 99_000), [1, 2]);
     catalog.chains[2].segments.pop_first();
-    assert_eq!(expired(&catalog, 99_000), [1, 3]);
+    assert_eq!(expired(&catalog, 99_000), [1]);
 }
 
 #[test]

@@ -67,11 +67,16 @@ const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
         ArchiveError::NoPoint(_) | ArchiveError::NoChain(_) | ArchiveError::TooEarly { .. } => {
             (Exit::NotFound, "`quorate backup list URL` shows the periods that can be restored")
         }
-        ArchiveError::TooLate { .. } => (Exit::NotFound, "start `quorate backup follow`, or use `restore --at`"),
+        ArchiveError::TooLate { .. } => {
+            (Exit::NotFound, "check that the bucket exists and that its follower runs, or use `restore --at`")
+        }
         ArchiveError::Gap { .. } => (Exit::NotFound, "add --accept-gap to use that point"),
         ArchiveError::SeveralClusters(_) | ArchiveError::RepeatedTime(_) => (Exit::Usage, "choose one with --chain"),
         ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
             (Exit::Failed, "put the original back, or choose an earlier time or another --chain")
+        }
+        ArchiveError::Interrupted { .. } => {
+            (Exit::Usage, "use the first time for the state before that, or a time after the second")
         }
         ArchiveError::NewerFormat(_) => (Exit::Failed, "use the release that the follower runs"),
         ArchiveError::OtherPrefix(_) => (Exit::Usage, "use one URL for each prefix"),

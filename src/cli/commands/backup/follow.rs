@@ -1,7 +1,6 @@
 //! `quorate backup follow`: runs a [`Follower`] until a signal, and exports the age of its newest point.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 use super::DEFAULT_RETRY;
 use super::original::ArchivedBucket;
@@ -41,6 +41,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(30);
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest wait for a last point after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SCRAPES: usize = 16;
 
@@ -79,23 +81,31 @@ pub(super) async fn follow(args: FollowArgs) -> Result<(), Failure> {
     let newest_point = Cell::new(None);
     let metrics =
         serve_metrics(metrics_listen, &env, || metrics_text(&options.bucket, newest_point.get(), env.clock.wall()));
-    let archiving = Box::pin(archive(&url, &options, connection, &env, &newest_point));
+    let stop = CancellationToken::new();
+    let archiving = Box::pin(archive(&url, &options, connection, &env, &newest_point, &stop));
+    let stopping = async {
+        signals.next().await;
+        stop.cancel();
+        let _second_signal = env.timeout(STOP_TIMEOUT, signals.next()).await;
+        warn("warning:", "stopped without a last restore point; the next start continues from the newest segment");
+    };
     tokio::select! {
         biased;
-        _ = signals.next() => Ok(()),
+        () = stopping => Ok(()),
         Err(failure) = metrics => Err(failure),
-        Err(failure) = archiving => Err(failure),
+        result = archiving => result,
     }
 }
 
-/// Follows the feed. Fails only on a mistake in the set-up, before the first success.
+/// Follows the feed until it has a point from after `stop`. Fails only on a mistake in the set-up, before the first success.
 async fn archive(
     url: &str,
     options: &FollowOptions,
     mut connection: ConnectionArgs,
     env: &Env,
     newest_point: &Cell<Option<Wall>>,
-) -> Result<Infallible, Failure> {
+    stop: &CancellationToken,
+) -> Result<(), Failure> {
     let repository = Repository::open_or_create(url.parse()?, DEFAULT_RETRY).await?;
     let mut follower = Follower::new(env.clone(), Arc::new(repository), options.clone());
     let mut cluster = client(&connection, |_| {})?;
@@ -103,6 +113,7 @@ async fn archive(
     let mut has_succeeded = false;
     let mut next_warning = env.clock.now();
     let mut has_warned = false;
+    let mut stopped_at = None;
     loop {
         let stepped = match describe(&cluster, &options.bucket, &mut described).await {
             Ok(bucket) => follower.step(&cluster, &bucket).await,
@@ -132,7 +143,15 @@ async fn archive(
                 RETRY_DELAY.min(options.interval)
             }
         };
-        env.clock.sleep(pause).await;
+        if stopped_at.is_some() {
+            if follower.newest_point() >= stopped_at {
+                return Ok(());
+            }
+            env.clock.sleep(pause.min(MIN_INTERVAL)).await;
+        } else if stop.is_cancelled() || env.timeout(pause, stop.cancelled()).await.is_ok() {
+            stopped_at = Some(env.clock.wall());
+            follower.finish();
+        }
     }
 }
 

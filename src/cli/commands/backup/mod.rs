@@ -100,7 +100,7 @@ pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
         BackupCommand::List(args) => list::list(args).await,
         BackupCommand::Verify(args) => until_signal(Box::pin(verify::verify(args))).await,
         BackupCommand::Restore(args) => until_signal(Box::pin(restore::restore(args))).await,
-        BackupCommand::Undo(args) => until_signal(Box::pin(undo::undo(args))).await,
+        BackupCommand::Undo(args) => Box::pin(undo::undo(args)).await,
         BackupCommand::Prune(args) => Box::pin(prune::prune(args)).await,
         BackupCommand::Delete(args) => Box::pin(prune::delete(args)).await,
     }

@@ -22,9 +22,14 @@ pub(super) enum TimeError {
 
 pub(super) fn parse_time(text: &str) -> Result<Wall, TimeError> {
     let now = Env::real().clock.wall();
-    // `date -Ins` separates the fraction with a comma.
-    let text = text.trim().replace(',', ".");
-    match parse_rfc3339(&text) {
+    if text == "now" {
+        return Ok(now);
+    }
+    // `date -Ins` separates the fraction with a comma, `date +%z` prints +0100, and PostgreSQL +01.
+    let text = text.trim().replace(',', ".").replace(" UTC", "Z");
+    let with_colon =
+        text.split_at_checked(text.len().saturating_sub(2)).map(|(front, minutes)| format!("{front}:{minutes}"));
+    match [text.clone(), format!("{text}:00")].into_iter().chain(with_colon).find_map(|text| parse_rfc3339(&text)) {
         Some(time) if time > now => Err(TimeError::Future(now)),
         Some(time) => Ok(time),
         None if parse_rfc3339(&format!("{text}Z")).is_some() => Err(TimeError::NoZone),
@@ -72,4 +77,25 @@ pub(super) fn row_of(state: KeyState, original: &Original, limits: &Limits, now:
     let delete = state.values.is_empty().then_some((None, None));
     let values = state.values.into_iter().map(|(value, expires_at)| (Some(value), expires_at));
     check_row(Row::from_values(state.key, values.chain(delete), original.limits.clone()), limits, now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_may_have_any_common_zone_but_needs_one() {
+        for text in [
+            "1970-01-01T00:00:01Z",
+            "1970-01-01 00:00:01 UTC",
+            "1970-01-01T01:00:01,000+0100",
+            "1970-01-01 01:00:01+01",
+        ] {
+            assert_eq!(parse_time(text).unwrap(), Wall(1000), "{text}");
+        }
+        assert!(matches!(parse_time("1970-01-01T00:00:01"), Err(TimeError::NoZone)));
+        assert!(
+            ["", "é", "1970-01-01", "14:02"].iter().all(|text| matches!(parse_time(text), Err(TimeError::Malformed)))
+        );
+    }
 }

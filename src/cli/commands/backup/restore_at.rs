@@ -7,7 +7,7 @@ use super::points::{describe, original_at, row_of};
 use super::progress::with_progress;
 use super::restore::{FailedBuckets, RestoreArgs, restore_all};
 use super::target::Target;
-use crate::cli::backup::archive::{Catalog, KeyState, Moment, Replay};
+use crate::cli::backup::archive::{ArchiveError, Catalog, KeyState, Moment, Replay};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::commands::import::{Limits, Loader, Progress, Totals};
@@ -29,17 +29,8 @@ pub(super) async fn restore_at(
 ) -> Result<(), Failure> {
     let catalog = Catalog::of_bucket(repository, source, args.chain.as_deref()).await?;
     let point = catalog.point_before(source, moment)?;
-    match moment {
-        Moment::At(time) if !args.accept_gap => point.check_near(time)?,
-        Moment::At(_) => {}
-        Moment::Latest => {
-            if let Some(time) = catalog.interruption_before(&point).map(rfc3339) {
-                warn(
-                    "note:",
-                    &format!("the feed was interrupted; if {source} was purged or lost then, use --at {time}"),
-                );
-            }
-        }
+    if let (Moment::At(time), false) = (moment, args.accept_gap) {
+        point.check_near(time)?;
     }
     note(&format!("the restore point has {}", describe(&point)));
     let (original, prefix) = original_at(repository, &point, &args.prefix).await?;
@@ -50,7 +41,16 @@ pub(super) async fn restore_at(
     let scratch = ScratchDir::new("quorate-archive")?;
     let storage = open_scratch_storage(&scratch.path().join("rows")).map_err(BackupError::Local)?;
     let replay = Replay { repository, storage: &*storage, prefix: &prefix, meter: &Meter::default() };
-    let mut states = with_progress("download", replay.meter, replay.contents(&point)).await?;
+    let mut states = with_progress("download", replay.meter, replay.contents(&point)).await?.peekable();
+    if let Moment::Latest = moment {
+        for (from, to) in catalog.chains.iter().rev().filter_map(|chain| catalog.interruption_before(chain)) {
+            let interrupted = ArchiveError::Interrupted { from, to };
+            if states.peek().is_none() {
+                return Err(interrupted.into());
+            }
+            warn("note:", &format!("{interrupted}; --at {} has the keys from before", rfc3339(from)));
+        }
+    }
     let load = async |target: &Target<'_>, view: &BucketView| load(args, &mut states, target, view).await;
     Box::pin(restore_all(args, &[target], failed, Some(&point), load)).await
 }

@@ -1,25 +1,27 @@
 //! `quorate backup undo`: reverts the keys that differ between two points of an archive, unless they have changed again.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::{TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
-use super::RepositoryArgs;
 use super::load::loader;
 use super::points::{describe, original_at, parse_time, point_json, row_of};
 use super::progress::with_progress;
 use super::target::Target;
+use super::{RepositoryArgs, until_signal};
 use crate::cli::backup::archive::{ArchiveError, Catalog, Difference, KeyState, Moment, Replay};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::commands::import::{Limits, Loader, Progress};
+use crate::cli::commands::import::{Limits, Loader, Progress, Row};
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Exit, Failure, note, print, warn};
+use crate::cli::support::signals::Signals;
 use crate::kv::wire::to_base64;
 use crate::kv::{Change, ChangeCursor, ChangeOptions, ErrorCode, ErrorReason, Kv};
 use crate::node::open_scratch_storage;
@@ -40,6 +42,8 @@ const CONCURRENT_KEYS: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time before `--from` whose writes may be unknown. Undo discards those of the keys that it reverts.
+const MAX_UNKNOWN: Duration = Duration::from_secs(10);
 /// A follower whose newest point is older than this is not waited for.
 const MAX_POINT_AGE: Duration = Duration::from_secs(60);
 
@@ -50,10 +54,10 @@ pub(super) struct UndoArgs {
     /// The bucket.
     #[arg(long)]
     bucket: String,
-    /// A time just before the mistake, such as 2027-01-31T14:02:00Z.
+    /// A time a few seconds before the mistake, such as 2027-01-31T14:02:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     from: Wall,
-    /// A time just after the mistake.
+    /// A time a few seconds after the mistake, or `now`.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to: Wall,
     /// Revert only the keys with this prefix.
@@ -65,7 +69,7 @@ pub(super) struct UndoArgs {
     /// Use only this chain of `quorate backup list`.
     #[arg(long)]
     chain: Option<String>,
-    /// Accept restore points that are over a minute away from the times.
+    /// Accept a restore point from over ten seconds before --from, or over a minute after --to.
     #[arg(long)]
     accept_gap: bool,
     #[command(flatten)]
@@ -113,8 +117,15 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
     let earlier = catalog.point_before(&bucket, Moment::At(args.from))?;
     let later = catalog.point_covering(&earlier, args.to)?;
     if !args.accept_gap {
-        earlier.check_near(args.from)?;
+        if earlier.covers + MAX_UNKNOWN < args.from && !earlier.lasts_until(&repository, args.from).await? {
+            return Err(ArchiveError::Gap { time: args.from, nearest: earlier.covers }.into());
+        }
         later.check_near(args.to)?;
+    }
+    // A purge leaves no time with its keys, so it must be clearly inside the period.
+    if let Some((from, to)) = catalog.interruption_before(later.chain).filter(|(_, to)| args.to < *to) {
+        let from = catalog.point_before(&bucket, Moment::At(from))?.covers;
+        return Err(ArchiveError::Interrupted { from, to }.into());
     }
     note(&format!("the earlier point has {}\nthe later point has {}", describe(&earlier), describe(&later)));
     let (original, prefix) = original_at(&repository, &earlier, &args.prefix).await?;
@@ -125,7 +136,10 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
     let scratch = ScratchDir::new("quorate-archive")?;
     let storage = open_scratch_storage(&scratch.path().join("rows")).map_err(BackupError::Local)?;
     let replay = Replay { repository: &repository, storage: &*storage, prefix: &prefix, meter: &Meter::default() };
-    let differences = with_progress("download", replay.meter, replay.differences(&earlier, &later)).await?;
+    let differences = until_signal(async {
+        Ok(with_progress("download", replay.meter, replay.differences(&earlier, &later)).await?)
+    })
+    .await?;
     let progress = Progress::for_restore();
     let reverter = Reverter {
         args: &args,
@@ -222,18 +236,29 @@ impl Reverter<'_> {
     ) -> Result<(), Failure> {
         let revert =
             async |difference: Difference| Ok((difference.later.key.clone(), Box::pin(self.revert(difference)).await?));
-        let mut results = stream::iter(differences).map_ok(revert).try_buffered(CONCURRENT_KEYS);
+        // After a signal or an error, the keys in flight are finished, because one can take several writes.
+        let mut signals = Signals::for_terminal()?;
+        let failure = OnceCell::new();
+        let stopped = signals.next().map(|signal| {
+            failure.set(Failure::new(Exit::Failed, format!("stopped by {signal}"), "check the lines above"))
+        });
+        let remaining = stream::iter(differences.take_while(|_| failure.get().is_none())).take_until(Box::pin(stopped));
+        let mut results = remaining.map_ok(revert).try_buffered(CONCURRENT_KEYS);
         let clock = &self.loader.env.clock;
         let mut shown = clock.now();
-        while let Some((key, action)) = results.try_next().await? {
-            *totals.entry(action).or_default() += 1;
-            print(self.line(&key, action).as_bytes())?;
+        while let Some(result) = results.next().await {
+            let reported = result.map_err(Failure::from).and_then(|(key, action)| {
+                *totals.entry(action).or_default() += 1;
+                print(self.line(&key, action).as_bytes())
+            });
+            let _first_counts = reported.or_else(|error| failure.set(error));
             if clock.now().since(shown) >= PROGRESS_INTERVAL {
                 shown = clock.now();
                 note(&summary(self.args, totals));
             }
         }
-        Ok(())
+        drop(results);
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     fn line(&self, key: &Key, action: Action) -> String {
@@ -248,7 +273,10 @@ impl Reverter<'_> {
         format!("{}\n", serde_json::json!({ "key": text, "key_b64": to_base64(key.as_bytes()), "action": action }))
     }
 
-    async fn revert(&self, Difference { mut earlier, mut later }: Difference) -> Result<Action, BackupError> {
+    async fn revert(
+        &self,
+        Difference { mut earlier, mut later, written_again }: Difference,
+    ) -> Result<Action, BackupError> {
         let Self { args, loader, target, limits } = self;
         let id = ObjectId::new(target.bucket.clone(), later.key.clone());
         let read = loader.insist(async || loader.client.get(id.clone(), loader.read.clone()).await).await?;
@@ -261,8 +289,19 @@ impl Reverter<'_> {
         }
         // Tombstone GC can change an ETag without a write.
         let is_same_write = current.values == later.values && current.written <= later.written && !current.is_omitted();
-        // The two points can lie a little outside the period.
-        if (current.etag != later.etag && !is_same_write) || later.written > Some(args.to) {
+        if current.etag != later.etag && !is_same_write {
+            // A killed undo leaves the same siblings as a client that has resolved the conflict afterwards.
+            let is_part = |row: Row| !read.siblings.is_empty() && row.is_partly_in(&read.siblings);
+            if !row_of(earlier, &target.original, limits, now).is_ok_and(is_part) {
+                return Ok(Action::ChangedSince);
+            }
+            let reason = "it has only some of its earlier siblings or entries; if an undo was killed, restore all of them with \
+                `restore --at --prefix --overwrite`";
+            loader.progress.reject_key(0, &id.key, &reason);
+            return Ok(Action::Failed);
+        }
+        // The two points can lie a little outside the period, and an absent key does not show that it was deleted again.
+        if later.written.max(written_again.filter(|_| current.values.is_empty())) > Some(args.to) {
             return Ok(Action::ChangedSince);
         }
         if later.written > earlier.written && later.written < Some(args.from) {

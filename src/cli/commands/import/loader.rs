@@ -152,14 +152,16 @@ impl Loader<'_> {
         let pending = PendingRow { line: 0, row, step: Step::Read, replays: 0, has_begun: true, first_attempt: None };
         let mut siblings = 0;
         for version in 0..pending.row.writes() {
+            let mut request = self.write_request(&pending, &read.context, version, !read.siblings.is_empty());
+            // Every absent key of a linearizable bucket has the same context, so an earlier import may have used the derived key.
+            if request.patch.is_none() {
+                request.options.idempotency_key = Some(format!("undo/{:x}", self.env.entropy.u128()).into());
+            }
             let first_attempt = std::cell::Cell::new(None);
             let write = async || {
                 let now = self.env.clock.now();
                 let retry_age = first_attempt.get().map(|first| now.since(first));
-                let request = WriteRequest {
-                    retry_age,
-                    ..self.write_request(&pending, &read.context, version, !read.siblings.is_empty())
-                };
+                let request = WriteRequest { retry_age, ..request.clone() };
                 let written = Box::pin(self.client.submit(request)).await;
                 if written.as_ref().is_err_and(|error| error.outcome != Outcome::NotApplied) {
                     first_attempt.set(first_attempt.get().or(Some(now)));

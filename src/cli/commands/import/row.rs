@@ -105,7 +105,7 @@ impl Row {
     }
 
     /// Returns whether a key has a part of this row and nothing else, as after an interruption.
-    pub(super) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
+    pub(crate) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
         let are_own = siblings.iter().all(|sibling| self.has(sibling));
         if self.updates.len() < 2 {
             return are_own && siblings.len() != self.versions.len();

@@ -1,5 +1,6 @@
 //! Archives of real processes: `backup follow`, `restore --at` and `undo`.
 
+mod interruptions;
 mod model;
 mod operation;
 mod refusals;

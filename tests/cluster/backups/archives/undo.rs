@@ -42,6 +42,7 @@ fn undo_in_steps(cluster: &Cluster, store: &Store, model: &mut Model, before: &M
         (BINARY_KEY, "restored"),
         ("us/changed-again", "changed_since"),
         ("us/deleted-later", "changed_since"),
+        ("us/deleted-twice", "changed_since"),
         ("us/recreated", "changed_since"),
         ("us/early", "changed_before"),
         ("us/early-delete", "changed_before"),
@@ -70,8 +71,7 @@ async fn undo_purges(cluster: &Cluster, store: &Store, models: &[Model], followe
         model.write(cluster, "eu/changed", 50).await;
         model.write(cluster, "eu/after-purge", 50).await;
     }
-    let period = format!("--from {from} --to {}", mark_time().await);
-    wait_for_points(store, followers).await;
+    let period = format!("--from {from} --to {}", wait_for_points(store, followers).await);
     for (model, original) in models.iter().zip(originals) {
         let mut actions: Vec<_> = model.keys.keys().map(|key| (key.as_str(), "restored")).collect();
         actions.push(("eu/after-purge", "deleted"));
@@ -90,8 +90,13 @@ async fn undo_reverts_only_the_changes_of_the_period_in_every_mode() {
     let follow = |model: &Model| Follower::start(&cluster, &store, model.bucket);
     let changed = ["eu/changed", BINARY_KEY, "us/changed-again", "us/deleted-later"];
     for model in &mut models {
-        for path in changed.into_iter().chain(["eu/untouched", "us/deleted?ttl=7d", "us/early-delete", "us/recreated"])
-        {
+        for path in changed.into_iter().chain([
+            "eu/untouched",
+            "us/deleted?ttl=7d",
+            "us/early-delete",
+            "us/deleted-twice",
+            "us/recreated",
+        ]) {
             model.write(&cluster, path, 1).await;
             model.write(&cluster, path, 2).await;
         }
@@ -110,11 +115,15 @@ async fn undo_reverts_only_the_changes_of_the_period_in_every_mode() {
         for key in changed.into_iter().chain(["eu/created", "eu/temporary"]) {
             model.write(&cluster, key, 4).await;
         }
-        for key in ["eu/temporary", "us/deleted", "us/recreated"] {
+        for key in ["eu/temporary", "us/deleted", "us/deleted-twice", "us/recreated"] {
             model.delete(&cluster, key).await;
         }
     }
-    let period = format!("--from {from} --to {}", mark_time().await);
+    let period = format!("--accept-gap --from {from} --to {}", mark_time().await);
+    wait_for_points(&store, &mut followers).await;
+    for model in &mut models {
+        model.write(&cluster, "us/deleted-twice", 5).await;
+    }
     wait_for_points(&store, &mut followers).await;
 
     for (model, before) in models.iter_mut().zip(&before) {
@@ -122,6 +131,7 @@ async fn undo_reverts_only_the_changes_of_the_period_in_every_mode() {
             model.write(&cluster, key, 5).await;
         }
         model.delete(&cluster, "us/deleted-later").await;
+        model.delete(&cluster, "us/deleted-twice").await;
         undo_in_steps(&cluster, &store, model, before, &period);
     }
     undo_purges(&cluster, &store, &models, &mut followers).await;
