@@ -44,8 +44,10 @@ pub(crate) use settings::kind::BucketKind;
 pub use changes::confirmation;
 #[cfg(not(feature = "unstable"))]
 pub(crate) use changes::confirmation;
+#[cfg(feature = "sim")]
+pub(crate) use changes::hold;
 pub use changes::{auto, bootstrap, change, live, operations, restored, risk, sync, trackers, validation};
-pub(crate) use changes::{fleet, hold, holders, movers};
+pub(crate) use changes::{fleet, holders, movers};
 pub use planning::{planner, report};
 pub use settings::buckets;
 pub(crate) use settings::{exclusion, grouping, transactions};

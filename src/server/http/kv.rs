@@ -95,11 +95,11 @@ fn max_rejection_delay(api: &Api, query: Option<&str>) -> Duration {
 
 pub(super) async fn route(api: &Api, connection: &Connection, request: Request<Incoming>) -> ObjectResponse {
     let mut start = api.start_request();
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let method = parts.method.clone();
     let expects_continue = !body.is_end_stream() && parts.headers.contains_key(header::EXPECT);
     let mut body = Some(body);
-    let answer = admit_request(api, connection, parts, &mut body, &mut start).await;
+    let answer = admit_request(api, connection, &mut parts, &mut body, &mut start).await;
     if let Some(unread) = body.filter(|body| !body.is_end_stream()) {
         body::discard_unread(api, expects_continue, Body::new(unread));
     }
@@ -110,17 +110,17 @@ pub(super) async fn route(api: &Api, connection: &Connection, request: Request<I
 async fn admit_request(
     api: &Api,
     connection: &Connection,
-    parts: Parts,
+    parts: &mut Parts,
     body: &mut Option<Incoming>,
     start: &mut RequestStart,
 ) -> Result<ObjectResponse, Problem> {
-    api.check_head(&parts)?;
+    api.check_head(parts)?;
     let writes = is_write(&parts.method).ok_or_else(|| Problem::method_not_allowed(METHODS))?;
     if let Err(overload) = api.node.refuse_if_behind(writes) {
-        Box::pin(pace_rejection(api, connection, &parts, body.take())).await;
+        Box::pin(pace_rejection(api, connection, parts, body.take())).await;
         return Err(overload.into());
     }
-    let caller = Caller::authenticate(api, &parts, connection.remote, None)?;
+    let caller = Caller::authenticate(api, parts, connection.remote, None)?;
     let query =
         Query::of_request(parts.uri.query(), &parts.headers, if writes { fields::WRITE } else { fields::READ })?;
     let id = object_id(parts.uri.path(), PATH, query.get("key_b64"))?;
@@ -134,14 +134,14 @@ async fn admit_request(
     }
     api.wait_for_settings(&id.bucket).await?;
     if writes {
-        let request = write::parse_write(api, &caller, id, &query, &parts, start).await?;
+        let request = write::parse_write(api, &caller, id, &query, parts, start).await?;
         drop(query);
         // Boxed so that the write's state does not enlarge the future of every read, which is moved in memory.
         Box::pin(write::handle_write(api, connection, request, parts, body, start.at)).await
     } else {
-        let request = read::parse_read(api, id, &query, &parts, start)?;
+        let mut request = read::parse_read(api, id, &query, parts, start)?;
         drop(query);
-        read::handle_read(api, connection, request, parts, start).await
+        read::handle_read(api, connection, &mut request, parts, start).await
     }
 }
 

@@ -291,7 +291,7 @@ mod tests {
             for _ in 0..times {
                 if let Some(wait) = connection.rejection_delay(now) {
                     now = now + wait;
-                    late = late + 1;
+                    late += 1;
                 }
                 connection.record_rejection(now);
                 now = now + Duration::from_millis(after);

@@ -21,6 +21,8 @@ const MIN_CHAIN_BYTES: u64 = 64 << 20;
 /// A bucket without changes gets a segment after this many intervals, and after `MAX_SILENCE` at the latest.
 const SILENT_INTERVALS: u32 = 6;
 const MAX_SILENCE: Duration = Duration::from_secs(30);
+/// After a page with this many changes, the follower reads on soon, so that no backlog delays the next point.
+const BUSY_CHANGES: usize = 500;
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -291,8 +293,9 @@ impl Follower {
             _ => None,
         };
         // Keep the last moment before a change or an outage as a point, because a user will ask for it.
-        let is_quiet = fetched.as_ref().is_ok_and(|fetched| fetched.page.changes.is_empty());
-        if (end.is_some() || !is_quiet) && chain.covers > chain.stored_covers() {
+        let ends_period =
+            fetched.as_ref().map_or(true, |fetched| chain.rows.is_empty() && !fetched.page.changes.is_empty());
+        if (end.is_some() || ends_period) && chain.covers > chain.stored_covers() {
             self.store(chain).await?;
         }
         if let Some(cause) = end {
@@ -300,6 +303,7 @@ impl Follower {
             return Ok(false);
         }
         let TimedPage { page, coverage, requested, received } = fetched?;
+        let is_busy = page.changes.len() >= BUSY_CHANGES;
         page.changes.into_iter().for_each(|change| segment::append_row(&mut chain.rows, change));
         let has_new_settings = chain.header.as_ref().is_some_and(|header| header.bucket != *bucket);
         chain.header =
@@ -311,15 +315,17 @@ impl Follower {
         let has_news =
             !chain.rows.is_empty() || has_new_settings || chain.stored_covers().is_none() && coverage.complete;
         let has_caught_up = coverage.complete || !page.more;
+        let can_wait = is_busy && chain.stored_covers().is_some_and(|covers| received < covers + self.options.interval);
         let silence = self.options.interval.saturating_mul(SILENT_INTERVALS).min(MAX_SILENCE);
-        if (has_news && has_caught_up)
+        if (has_news && has_caught_up && !can_wait)
             || (self.is_finishing && coverage.complete)
             || chain.head.is_none_or(|head| head.ends + silence <= chain.ends)
         {
             self.store(chain).await?;
         }
         if has_caught_up {
-            chain.due = (chain.due + self.options.interval).max(self.env.clock.now());
+            let pause = if is_busy { self.options.interval / 10 } else { self.options.interval };
+            chain.due = (chain.due + pause).max(self.env.clock.now());
         }
         Ok(true)
     }

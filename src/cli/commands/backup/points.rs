@@ -10,13 +10,14 @@ use crate::kv::wire::date::{parse_rfc3339, rfc3339};
 use crate::platform::env::Env;
 use crate::protocol::types::Wall;
 
+/// Each message starts a new line, because clap does not wrap it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TimeError {
-    #[error("a time without a zone is ambiguous; add Z for UTC, or an offset such as +01:00")]
+    #[error("\na time without a zone is ambiguous; add Z for UTC, or an offset such as +01:00")]
     NoZone,
-    #[error("expected a date, a time with seconds, and a zone, such as 2027-01-31T14:02:00Z")]
+    #[error("\nexpected a time with seconds and a zone, such as 2027-01-31T14:02:00Z")]
     Malformed,
-    #[error("that time is in the future; it is now {}", rfc3339(*.0))]
+    #[error("\nthat time is in the future; it is now {}", rfc3339(*.0))]
     Future(Wall),
 }
 

@@ -52,11 +52,11 @@ pub(super) fn parse_read(
 pub(super) async fn handle_read(
     api: &Api,
     connection: &Connection,
-    mut request: ReadRequest,
-    parts: Parts,
+    request: &mut ReadRequest,
+    parts: &mut Parts,
     start: &mut RequestStart,
 ) -> Result<ObjectResponse, Problem> {
-    let ReadRequest { ref id, ref mut options, latest, wait } = request;
+    let ReadRequest { ref id, ref mut options, latest, wait } = *request;
     let mut continuation = None;
     if let Some(wait) = wait {
         start.waits = true;
@@ -64,13 +64,13 @@ pub(super) async fn handle_read(
         continuation = Box::pin(watch::wait_for_key(api, id, &parts.headers, wait, options)).await?;
         drop(waiting);
         // The token may have been revoked during the wait.
-        Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
+        Caller::authenticate(api, parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
     }
     let head = parts.method == Method::HEAD;
     let envelope = accepts_envelope(&parts.headers);
     let has_version = atomic::is_linearizable(api, &id.bucket);
     let show = ReadFormat { head, latest, envelope, has_version, has_waited: wait.is_some() };
-    let headers = parts.headers;
+    let headers = std::mem::take(&mut parts.headers);
     let size = |answer: &ReadAnswer| {
         let unchanged = || answer.etag.is_some_and(|etag| matches_etag(&headers, &header::IF_NONE_MATCH, etag));
         let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());

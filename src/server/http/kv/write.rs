@@ -77,7 +77,7 @@ pub(super) async fn handle_write(
     api: &Api,
     connection: &Connection,
     WriteHead { mut request, max_body }: WriteHead,
-    parts: Parts,
+    parts: &mut Parts,
     body: &mut Option<Incoming>,
     started: Mono,
 ) -> Result<ObjectResponse, Problem> {
@@ -96,9 +96,9 @@ pub(super) async fn handle_write(
             _body_memory = Some(reservation);
         }
         // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
-        atomic::authorize_write(api, &Caller::authenticate(api, &parts, connection.remote, None)?, &request)?;
+        atomic::authorize_write(api, &Caller::authenticate(api, parts, connection.remote, None)?, &request)?;
     }
-    let headers = parts.headers;
+    let headers = std::mem::take(&mut parts.headers);
     if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
         if request.patch.is_some() {
             return Err(Problem::bad_parameter("Quorate-Lease does not apply to PATCH; remove it"));
