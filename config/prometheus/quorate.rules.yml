@@ -377,7 +377,7 @@ groups:
         annotations:
           summary: "The last complete backup began more than 26 hours ago."
       - alert: QuorateArchiveBehind
-        expr: quorate_archive_point_age_seconds > 120 or up{job="archive-follower"} == 0
+        expr: quorate_archive_point_age_seconds > 120 or up{job=~"archive-quorate(-.+)?"} == 0
         for: 5m
         labels:
           severity: warning

@@ -496,11 +496,11 @@ tests:
     input_series:
       - series: up{job="quorate", instance="alpha:7401"}
         values: 1x20
-      - series: quorate_archive_point_age_seconds{job="archive-follower", instance="a:7409", bucket="a"}
+      - series: quorate_archive_point_age_seconds{job="archive-quorate", instance="a:7409", bucket="a"}
         values: 30x20
-      - series: quorate_archive_point_age_seconds{job="archive-follower", instance="b:7409", bucket="b"}
+      - series: quorate_archive_point_age_seconds{job="archive-quorate", instance="b:7409", bucket="b"}
         values: 5+60x20
-      - series: up{job="archive-follower", instance="c:7409"}
+      - series: up{job="archive-quorate", instance="c:7409"}
         values: 1 0x19
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

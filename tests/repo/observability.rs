@@ -217,6 +217,8 @@ fn no_alert_or_panel_mixes_clusters() {
         assert_eq!(expression.matches(" by (job, namespace, cluster").count(), aggregations, "{alert}");
     }
     for line in read(DASHBOARD).replace('\\', "").lines().filter(|line| line.contains(r#""expr""#)) {
+        // The followers of a cluster have a job of their own.
+        let line = line.replace("archive-$job", "$job");
         let selectors = line.matches(r#"{job="$job",namespace="$namespace",cluster="$cluster""#).count();
         assert_eq!(selectors, line.matches("quorate_").count().max(1), "{line}");
     }

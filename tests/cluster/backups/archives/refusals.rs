@@ -50,7 +50,7 @@ async fn bad_times_and_segments_are_named_and_nothing_is_written() {
         (&*too_early, 3, "before the first restore point"),
         ("2200-01-01T00:00:00Z", 2, "in the future"),
         (first.trim_end_matches('Z'), 2, "without a zone"),
-        ("yesterday", 2, "expected a date"),
+        ("yesterday", 2, "expected a time"),
     ] {
         assert_refused(restore(time), code, cause);
         assert_refused(undo(time, &third), code, cause);
