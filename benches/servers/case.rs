@@ -10,11 +10,13 @@ use tokio::time::{sleep, timeout};
 use crate::Result;
 use crate::client::atomic::Version;
 use crate::client::{Client, Protocol, RequestError};
-use crate::load::CONNECTIONS;
+use crate::load::{self, CONNECTIONS};
 use crate::measurement::Measurement;
 use crate::report::{number, table};
 
 pub(crate) const VALUE: &[u8] = &[b'v'; 100];
+/// A bucket that is never configured.
+pub(crate) const DEFAULT_BUCKET: &str = "default";
 const INCREMENT: &[u8] = br#"{"increment":1}"#;
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
@@ -23,6 +25,10 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) enum Request {
     Put,
     Get,
+    /// A get, and then a put with its context.
+    Update,
+    /// A put of a new key in the default bucket, whatever the target.
+    Insert,
     CompareAndSet,
     Increment,
     /// A transaction that puts two keys.
@@ -86,8 +92,14 @@ impl Case {
 
     async fn send(&self, client: &mut Client, target: &str, version: &Cell<Version>) -> Result<(), RequestError> {
         match self.request {
-            Request::Put => client.send("PUT", target, VALUE).await,
+            Request::Put => client.write(target, VALUE).await,
+            Request::Insert => {
+                let key = load::key(unique_number());
+                client.write(&format!("{DEFAULT_BUCKET}/new-{key}?timeout=20s"), VALUE).await
+            }
+            Request::Update => client.update(target, VALUE).await,
             Request::PutPair => client.put_pair(target, VALUE).await,
+            Request::Get if matches!(self.protocol, Protocol::EtcdJson) => client.get(target, VALUE.len()).await,
             Request::Get => client.send("GET", target, &[]).await,
             Request::Newest => client.read_newest(target).await,
             Request::Increment => client.send("PATCH", target, INCREMENT).await,
@@ -132,6 +144,10 @@ pub(crate) fn comparison(cases: &[Case]) -> String {
 }
 
 fn idempotency_header() -> String {
-    static REQUESTS: AtomicU64 = AtomicU64::new(0);
-    format!("Idempotency-Key: {}\r\n", REQUESTS.fetch_add(1, Ordering::Relaxed))
+    format!("Idempotency-Key: {}\r\n", unique_number())
+}
+
+fn unique_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }

@@ -61,7 +61,7 @@ fn cases(count: usize, own_keys: &[String]) -> Vec<Case> {
 }
 
 /// Waits until a node is serving and every node votes.
-async fn wait_for_all_votes(port: u16) -> Result<()> {
+pub(crate) async fn wait_for_all_votes(port: u16) -> Result<()> {
     let write = async || {
         let connected = Client::connect(Protocol::Quorate, port).await;
         let mut client = connected.map_err(|error| RequestError::Unavailable(error.to_string()))?;

@@ -35,6 +35,7 @@ mod process;
 mod ranges;
 mod release;
 mod report;
+mod requests;
 mod scale;
 mod sick;
 mod tail;
@@ -58,6 +59,13 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench")]
 enum Benchmark {
+    /// Measure the common HTTP requests on one or more binaries, beside etcd
+    Requests {
+        #[command(flatten)]
+        selection: requests::Selection,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Compare Quorate with etcd, Redis and Cassandra
     Peers {
         #[command(flatten)]
@@ -156,11 +164,15 @@ enum Benchmark {
     Archive(Options),
 }
 
-async fn run(benchmark: Benchmark) -> Result<()> {
+async fn run(mut benchmark: Benchmark) -> Result<()> {
+    if let Benchmark::Requests { selection, options } = &mut benchmark {
+        selection.describe_in(options);
+    }
     let (options, unfiltered) = match &benchmark {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Sick { system, options } => (options, system.is_empty()),
         Benchmark::Release { options, .. }
+        | Benchmark::Requests { options, .. }
         | Benchmark::Scale { options, .. }
         | Benchmark::Cost { options, .. }
         | Benchmark::Growth { options, .. }
@@ -192,6 +204,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         | Benchmark::Changes(_)
         | Benchmark::Archive(_)
         | Benchmark::Cost { .. }
+        | Benchmark::Requests { .. }
         | Benchmark::Sick { .. }
         | Benchmark::Batches { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
@@ -200,6 +213,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
     let mut report = Report::new(options, unfiltered)?;
     let started = Instant::now();
     match &benchmark {
+        Benchmark::Requests { selection, .. } => requests::run(options, selection, &report).await?,
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
         Benchmark::Release { baseline, part, .. } => release::run(options, baseline, part, &mut report).await?,
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,

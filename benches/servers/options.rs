@@ -32,7 +32,7 @@ pub(crate) struct Options {
 impl Options {
     /// Returns whether the measured binary is this checkout's and links a RocksDB other than the one that ships.
     pub(crate) fn uses_prebuilt_rocksdb(&self) -> bool {
-        self.quorate.is_none() && option_env!("ROCKSDB_LIB_DIR").is_some()
+        self.build.is_none() && option_env!("ROCKSDB_LIB_DIR").is_some()
     }
 
     pub(crate) fn quorate(&self) -> &Path {

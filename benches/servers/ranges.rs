@@ -15,11 +15,11 @@ pub(crate) const TIMELINES: &str = "timelines";
 pub(crate) const NEWEST: usize = 20;
 const SMALL_GROUP: u64 = 100;
 
-fn keys(group: &str, count: u64) -> Vec<String> {
+pub(crate) fn keys(group: &str, count: u64) -> Vec<String> {
     (0..count).map(|index| format!("{group}/{index:09}")).collect()
 }
 
-fn newest_of(name: &'static str, group: &str) -> Case {
+pub(crate) fn newest_of(name: &'static str, group: &str) -> Case {
     let mut case = Case::new(name, Request::Newest, TIMELINES, &[String::new()], None);
     case.targets[0].0 = format!("{group}/");
     case

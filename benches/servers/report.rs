@@ -138,8 +138,13 @@ pub(crate) fn number(value: f64) -> String {
 
 /// Formats the figures of several rounds.
 pub(crate) fn median_and_range(rounds: impl IntoIterator<Item = f64>) -> String {
+    median_and_range_with(rounds, ratio)
+}
+
+/// Like [`median_and_range`], with a function that formats each figure.
+pub(crate) fn median_and_range_with(rounds: impl IntoIterator<Item = f64>, format: fn(f64) -> String) -> String {
     let mut sorted = Vec::from_iter(rounds);
     sorted.sort_by(f64::total_cmp);
-    let [least, .., most] = sorted[..] else { return sorted.into_iter().map(ratio).collect() };
-    format!("{} ({} to {})", ratio(sorted[sorted.len() / 2]), ratio(least), ratio(most))
+    let [least, .., most] = sorted[..] else { return sorted.into_iter().map(format).collect() };
+    format!("{} ({} to {})", format(sorted[sorted.len() / 2]), format(least), format(most))
 }

@@ -1,4 +1,4 @@
-//! Requests to a named Quorate bucket, and compare-and-set and transactions on Quorate and etcd.
+//! Requests to a named Quorate bucket, and updates, compare-and-set and transactions on Quorate and etcd.
 
 use serde_json::{Value, json};
 
@@ -28,6 +28,25 @@ impl Client {
         http::call_with_headers(self.quorate()?, method, &format!("/v1/kv/{target}"), headers, body).await.map(drop)
     }
 
+    /// Writes a value without a context. Other systems than Quorate take the whole target as the key.
+    pub(crate) async fn write(&mut self, target: &str, value: &[u8]) -> Result<(), RequestError> {
+        match self {
+            Self::Quorate(_) => self.send("PUT", target, value).await,
+            _ => self.put(target, value).await,
+        }
+    }
+
+    /// Reads a value and then replaces it. In Quorate, the write has the context of the read.
+    pub(crate) async fn update(&mut self, target: &str, value: &[u8]) -> Result<(), RequestError> {
+        let Self::Quorate(socket) = self else {
+            self.get(target, value.len()).await?;
+            return self.put(target, value).await;
+        };
+        let (head, _) = http::call_with_headers(socket, "GET", &format!("/v1/kv/{target}"), "", &[]).await?;
+        let context = format!("Quorate-Context: {}\r\n", http::header(&head, "quorate-context")?);
+        self.send_with("PUT", target, &context, value).await
+    }
+
     /// Replaces a value that has the `expected` version, and returns the new one. A conflict is an error.
     pub(crate) async fn compare_and_set(
         &mut self,
@@ -44,9 +63,7 @@ impl Client {
         };
         let path = format!("/v1/kv/{target}");
         let (head, _) = http::call_with_headers(self.quorate()?, "PUT", &path, &condition, value).await?;
-        let text = String::from_utf8_lossy(&head);
-        let version = text.lines().find_map(|line| line.strip_prefix("quorate-version: "));
-        version.and_then(|hex| Version::from_str_radix(hex, 16).ok()).ok_or_else(|| RequestError::unexpected(&text))
+        Version::from_str_radix(http::header(&head, "quorate-version")?, 16).map_err(RequestError::unexpected)
     }
 
     /// Writes two keys, whose names derive from `target`, in one transaction.

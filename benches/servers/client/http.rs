@@ -33,6 +33,13 @@ pub(super) async fn call_with_headers(
     }
 }
 
+/// Returns the value of a header that the response must have.
+pub(super) fn header<'a>(head: &'a [u8], name: &str) -> Result<&'a str, RequestError> {
+    let text = str::from_utf8(head).map_err(RequestError::unexpected)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    value.ok_or_else(|| RequestError::Unexpected(format!("no {name} in {text}")))
+}
+
 /// Returns the status and the length of the body.
 fn parse_head(head: &[u8]) -> Result<(u16, usize), RequestError> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
