@@ -23,7 +23,7 @@ COPY console console
 COPY data data
 COPY config/quorate.toml config/quorate.toml
 COPY scripts/lib.sh scripts/
-COPY scripts/packaging/dist scripts/packaging/
+COPY scripts/packaging/dist scripts/packaging/train scripts/packaging/
 # PGO=true adds profile-guided optimisation, which compiles Quorate twice.
 ARG PGO=false
 # sed removes the targets whose files are not copied.

@@ -93,7 +93,7 @@ fn describe_setup(options: &Options) -> Result<String> {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo")?;
     let model = cpuinfo.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(": ")?.1));
     Ok(format!(
-        "Measured with a development build ({}) on {} cores ({}).",
+        "Measured with Quorate ({}) on {} cores ({}).",
         build.join(", "),
         std::thread::available_parallelism()?,
         model.unwrap_or(std::env::consts::ARCH)

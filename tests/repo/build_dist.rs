@@ -21,6 +21,7 @@ fn steps_of(line: &str) -> String {
     let root = tempfile::tempdir().unwrap();
     for (path, text) in [
         ("scripts/packaging/dist", &*read("scripts/packaging/dist")),
+        ("scripts/packaging/train", &read("scripts/packaging/train")),
         ("scripts/lib.sh", &(read("scripts/lib.sh") + STAND_INS)),
         ("src/lib.rs", ""),
         ("bin/llvm-profdata", "#!/bin/sh\n"),
