@@ -64,6 +64,13 @@ impl SimDisk {
         self.disk.set_faults(Faults { commit_error, flush_error, ..faults });
     }
 
+    /// Returns the number of flushes so far.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub fn flushes(&self) -> u64 {
+        self.disk.flushes()
+    }
+
     /// Makes the disk full.
     pub fn fill(&self) {
         self.disk.set_faults(Faults { capacity: Some(0), ..self.disk.faults() });

@@ -179,7 +179,7 @@ impl Shard {
         let wall = self.time_of_write(local, &write.payload)?;
         self.isolated_writes.mark(self, place, wall)?;
         let reading = self.clock.next(wall);
-        if minter.lease.needs_renewal(reading, wall) {
+        if !minter.lease.covers(reading) {
             minter.lease = self.identity.extend_lease(minter.era, reading, wall).map_err(|failed| {
                 self.enter_read_only(&failed);
                 ReplicaError::from_commit(&failed)
