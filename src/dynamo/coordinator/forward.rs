@@ -18,7 +18,7 @@ use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequi
 use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
 use super::state::{Coordinator, time_left};
 use super::withdrawal::is_withdrawn;
-use crate::dynamo::peers::{ExtensionError, Rank};
+use crate::dynamo::peers::{ExtensionError, Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::CallError;
@@ -83,8 +83,8 @@ impl Coordinator {
         hosts.into_iter().map(|(_, store)| store).collect()
     }
 
-    /// Forwards a read to each owner in turn until one succeeds. If an owner is silent for half of the remaining time,
-    /// the next is tried in parallel.
+    /// Forwards a read to each owner in turn until one succeeds. If an owner is silent, or takes half of the remaining
+    /// time, the next is tried in parallel.
     pub(super) async fn forward_read(
         &self,
         located: &ObjectRoute,
@@ -97,12 +97,16 @@ impl Coordinator {
         let mut requests = FuturesUnordered::new();
         loop {
             let rest = time_left(deadline, self.inner.env.clock.now());
-            if !rest.is_zero()
-                && let Some(host) = hosts.next()
-            {
-                requests.push(self.forward_read_to(host, located, options, requirements, rest));
-            }
-            let silence = self.inner.env.clock.sleep(rest / 2);
+            let host = hosts.next().filter(|_| !rest.is_zero());
+            requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
+            let silence = async {
+                match host.filter(|_| options.hedge && options.r != Level::All) {
+                    Some(host) => {
+                        _ = self.inner.env.timeout(rest / 2, Silence(&self.inner.peers).until_silent(host)).await
+                    }
+                    None => self.inner.env.clock.sleep(rest / 2).await,
+                }
+            };
             let answered = tokio::select! {
                 biased;
                 answered = requests.next() => answered,
@@ -163,7 +167,9 @@ impl Coordinator {
         located: &ObjectRoute,
         write: &QuorumWrite,
     ) -> Result<CoordinatedWrite, Error> {
-        let hosts = self.forwarding_targets(located, write.w, Some(write));
+        let mut hosts = self.forwarding_targets(located, write.w, Some(write));
+        let timeout = time_left(write.deadline, self.inner.env.clock.now());
+        Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
         self.forward_write_to(located, write, &hosts, self.no_coordinator_error(located, write.w, "write")).await
     }
 

@@ -5,13 +5,25 @@ use std::time::Duration;
 
 use super::object_route::ObjectRoute;
 use super::state::Coordinator;
-use crate::dynamo::peers::{Peers, Rank, UpSet};
+use crate::dynamo::peers::{Peers, Rank, Silence, UpSet};
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::membership::proximity::{Distance, Distances, Neighbourhood};
 use crate::protocol::quorum::{Group, Requirement};
 use crate::protocol::types::{PartitionId, StoreId};
 
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
+/// A read is overdue after this multiple of the time within which the quickest replica usually answers.
+const OVERDUE_FACTOR: u32 = 4;
+const MIN_OVERDUE: Duration = Duration::from_millis(20);
+
+/// The waiting times after which a read asks one more replica.
+#[derive(Clone, Copy)]
+pub(super) struct HedgeDelays {
+    /// The read hedges if the hedge budget allows it.
+    pub(super) early: Duration,
+    /// The read hedges in any case. Overload raises every replica's latency, and this time with it.
+    pub(super) overdue: Duration,
+}
 
 /// A replica as one node sees it. The fields are in order of precedence, and the lowest candidate is asked first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -84,9 +96,8 @@ impl Ranking {
         }
     }
 
-    /// Returns the delay before a hedged request: the highest p95 latency of the nearest healthy owners. Without samples
-    /// it is half the `timeout`, so that one silent replica cannot fail a read on a quiet node.
-    pub(super) fn hedge_delay(&self, peers: &Peers, quorum: &Requirement, timeout: Duration) -> Duration {
+    /// Derives the delays from the p95 latencies of the healthy owners that are as far away as the read must go.
+    pub(super) fn hedge_delays(&self, peers: &Peers, quorum: &Requirement, timeout: Duration) -> HedgeDelays {
         let others = quorum.members().iter().filter(|store| **store != self.me).filter_map(|store| {
             let (rank, tier) = self.rank_and_tier(*store);
             (rank != Rank::Degraded).then_some((*store, tier))
@@ -98,8 +109,16 @@ impl Ranking {
         } else {
             self.tier_of_nearest_quorum(quorum).max(nearest_other)
         };
-        let near = others.filter(|(_, tier)| *tier <= farthest).map(|(store, _)| store);
-        peers.highest_p95(near).unwrap_or(timeout / 2).max(MIN_HEDGE_DELAY)
+        let near = others.filter(|(_, tier)| *tier <= farthest);
+        let last_tier = near.clone().map(|(_, tier)| tier).max();
+        let slowest = near.filter(|(_, tier)| Some(*tier) == last_tier).map(|(store, _)| store);
+        let Some((lowest, highest)) = peers.p95_range(slowest.clone()) else {
+            let silence = slowest.map(|store| Silence(peers).limit(store)).min();
+            let delay = silence.unwrap_or(timeout).min(timeout / 2).max(MIN_HEDGE_DELAY);
+            return HedgeDelays { early: delay, overdue: delay };
+        };
+        let overdue = (lowest * OVERDUE_FACTOR).max(MIN_OVERDUE);
+        HedgeDelays { early: highest.clamp(MIN_HEDGE_DELAY, overdue), overdue }
     }
 
     /// Returns the farthest tier that a quorum of healthy members needs.

@@ -24,6 +24,7 @@ mod layout_lag;
 mod observed_stores;
 mod recognition;
 mod relocation;
+mod silence;
 pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,7 @@ pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;
 pub use observed_stores::{ObservedStores, StoreObservation};
 pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
+pub(crate) use silence::{SILENT_AFTER, Silence};
 
 /// Metadata key prefix of the records of peer stores.
 pub const SEEN: &[u8] = crate::platform::storage::meta_keys::OBSERVED_STORES;
@@ -254,6 +256,8 @@ struct Inner {
     detector: Mutex<FailureDetector>,
     degradation: degradation::Degradation,
     latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
+    /// The time at which each member last answered a request.
+    last_replies: Mutex<BTreeMap<StoreId, Mono>>,
     distances: distances::DistanceTracker,
     /// Extension messages that a member did not support, with the boot nonce of that process.
     unsupported: Mutex<BTreeMap<(StoreId, &'static str), u64>>,
@@ -326,6 +330,7 @@ impl Peers {
             detector: Mutex::new(FailureDetector::new(PhiRules { every: HEARTBEAT_EVERY, ..PhiRules::default() })),
             degradation: degradation::Degradation::new(),
             latencies: Mutex::default(),
+            last_replies: Mutex::default(),
             distances: distances::DistanceTracker::default(),
             unsupported: Mutex::default(),
             down_causes: Mutex::default(),
@@ -352,6 +357,7 @@ impl Peers {
     /// Registers the request handlers and starts listening.
     pub fn open(&self, services: Services) {
         self.register(self.clone(), Self::serve_move);
+        self.register((), |(), _, _: silence::Ping| std::future::ready(()));
         self.inner.services.store(Some(Arc::new(services)));
         self.serve();
     }
@@ -440,6 +446,7 @@ impl Peers {
                 up.peers.entry(*store).or_insert_with(unknown);
             }
         });
+        self.inner.last_replies.lock().retain(|store, _| members.contains_key(store));
         let gone: Vec<StoreId> = beating.keys().copied().filter(|store| !members.contains_key(store)).collect();
         for store in gone {
             beating.remove(&store);
@@ -572,10 +579,11 @@ impl Peers {
         latencies.get(&store).and_then(LatencyWindow::p95)
     }
 
-    /// Returns the highest [`Peers::p95`] of `stores`.
-    pub(crate) fn highest_p95(&self, stores: impl Iterator<Item = StoreId>) -> Option<Duration> {
+    /// Returns the lowest and the highest [`Peers::p95`] of `stores`.
+    pub(crate) fn p95_range(&self, stores: impl Iterator<Item = StoreId>) -> Option<(Duration, Duration)> {
         let latencies = self.inner.latencies.lock();
-        stores.filter_map(|store| latencies.get(&store)?.p95()).max()
+        let each = stores.filter_map(|store| latencies.get(&store)?.p95()).map(|p95| (p95, p95));
+        each.reduce(|(lowest, highest), (p95, _)| (lowest.min(p95), highest.max(p95)))
     }
 
     /// Returns the median of a member's recent RPC latencies.
@@ -697,6 +705,7 @@ impl Peers {
                 this.inner.metrics.transport.call_failures.inc();
             }
             answer.map(|answer| {
+                this.inner.last_replies.lock().insert(store, now);
                 if !waits {
                     this.record_latency(store, now.since(sent));
                 }

@@ -16,9 +16,10 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::replies::can_retry_elsewhere;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::withdrawal::{self, is_withdrawn};
-use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::dynamo::peers::{Caller, ExtensionError, Rank, Silence};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, rare_paths};
+use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{RefusalCode, RefusalReply};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
@@ -93,7 +94,9 @@ impl Proposer {
         let to_error =
             |error: crate::protocol::quorum::LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         requirement.check_durable(plan.durable as usize).map_err(to_error)?;
-        let proposers = self.proposers(located);
+        let mut proposers = self.proposers(located);
+        let silence = Silence(&self.inner.peers);
+        silence.prefer_responsive(&mut proposers, time_left(deadline, self.inner.env.clock.now())).await;
         let mut last = None;
         for (index, &proposer) in proposers.iter().enumerate() {
             let now = self.inner.env.clock.now();
@@ -101,14 +104,20 @@ impl Proposer {
                 break;
             }
             self.check_not_stale(plan)?;
-            // These can be tried elsewhere at any time, so a silent proposer gets only half of the timeout.
+            // These can be tried elsewhere at any time, so a proposer gets half of the timeout, while it is up.
             let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = if proposer == self.inner.me {
                 self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await
             } else {
-                self.forward_operation(proposer, located, plan, min_ballot, deadline).await
+                tokio::select! {
+                    biased;
+                    result = self.forward_operation(proposer, located, plan, min_ballot, deadline) => result,
+                    () = silence.until_ranked(proposer, Rank::Down), if has_next => {
+                        Err(unanswered_error(located, proposer, &CallError::TimedOut))
+                    }
+                }
             };
             let Err(error) = result else { return result };
             let tries_next = if error.outcome == Outcome::NotApplied {
@@ -204,11 +213,7 @@ impl Proposer {
         let reply = match call.await {
             Ok(reply) => reply,
             Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
-                let detail = format!(
-                    "the request was forwarded to {}, which did not answer ({error}); it may still have been applied",
-                    located.name(proposer)
-                );
-                return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
+                return Err(unanswered_error(located, proposer, &error));
             }
             Err(error) => {
                 let detail = format!("{} did not take the request: {error}", located.name(proposer));
@@ -280,6 +285,13 @@ impl Proposer {
         }
         Ok(self.propose(&located, plan, caller.hello.store, min_ballot, deadline).await)
     }
+}
+
+fn unanswered_error(located: &ObjectRoute, proposer: StoreId, cause: &CallError) -> Error {
+    let name = located.name(proposer);
+    let detail =
+        format!("the request was forwarded to {name}, which did not answer ({cause}); it may still have been applied");
+    Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
 }
 
 /// Returns whether the operation may be sent again although it may have been applied.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
-use super::first_round::{FirstRound, LocalCopy, ReadContext, ReadTimer};
+use super::first_round::{Due, FirstRound, LocalCopy, ReadContext, ReadTimer};
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
@@ -132,12 +132,13 @@ impl ReadAttempt {
                 self.on_event(now, event);
                 continue;
             }
-            let hedges = timer.restart_for_deadline(&*self.coordinator.inner.env.clock, time_left(self.deadline, now));
-            if hedges {
-                self.hedge(now);
-            } else {
-                let actions = self.core.on_deadline(now);
-                self.perform(now, actions);
+            match timer.restart(&*self.coordinator.inner.env.clock, time_left(self.deadline, now)) {
+                Due::EarlyHedge if !self.coordinator.inner.hedges.lock().spend() => {}
+                Due::EarlyHedge | Due::OverdueHedge => self.hedge(now),
+                Due::Deadline => {
+                    let actions = self.core.on_deadline(now);
+                    self.perform(now, actions);
+                }
             }
         }
     }
@@ -206,10 +207,6 @@ impl ReadAttempt {
     }
 
     fn hedge(&mut self, now: Mono) {
-        let inner = &self.coordinator.inner;
-        if !inner.hedges.lock().spend() {
-            return;
-        }
         let actions = self.core.on_hedge(now);
         if !actions.is_empty() {
             self.coordinator.inner.metrics.quorum.hedges.inc();

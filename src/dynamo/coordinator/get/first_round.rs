@@ -127,11 +127,20 @@ impl FirstRound {
     }
 }
 
-/// One timer, which serves first a read's hedge and then its deadline.
+/// One timer, which serves first a read's hedges and then its deadline.
 pub(super) struct ReadTimer {
     /// `None` once it has fired.
     sleep: Option<BoxFuture<'static, ()>>,
-    is_for_hedge: bool,
+    /// The time for which the read will have waited when the timer fires, or `None` if that is its deadline.
+    hedge_after: Option<Duration>,
+    overdue: Duration,
+}
+
+/// The reason that a read's timer has fired.
+pub(super) enum Due {
+    EarlyHedge,
+    OverdueHedge,
+    Deadline,
 }
 
 impl ReadTimer {
@@ -142,8 +151,10 @@ impl ReadTimer {
             inner.hedges.lock().deposit();
         }
         let hedges = read.options.hedge && read.options.r != Level::All;
-        let delay = hedges.then(|| ranking.hedge_delay(&inner.peers, quorum, timeout)).filter(|delay| *delay < timeout);
-        Self { sleep: Some(inner.env.clock.sleep(delay.unwrap_or(timeout))), is_for_hedge: delay.is_some() }
+        let delays = hedges.then(|| ranking.hedge_delays(&inner.peers, quorum, timeout));
+        let hedge_after = delays.map(|delays| delays.early).filter(|delay| *delay < timeout);
+        let overdue = delays.map_or(timeout, |delays| delays.overdue);
+        Self { sleep: Some(inner.env.clock.sleep(hedge_after.unwrap_or(timeout))), hedge_after, overdue }
     }
 
     /// Waits for the next event, or returns `None` once the timer has fired.
@@ -158,10 +169,13 @@ impl ReadTimer {
         None
     }
 
-    /// Restarts a timer that has fired for the hedge. Returns `false` if it has fired for the deadline.
-    pub(super) fn restart_for_deadline(&mut self, clock: &dyn Clock, timeout: Duration) -> bool {
-        let was_for_hedge = std::mem::take(&mut self.is_for_hedge);
-        self.sleep = was_for_hedge.then(|| clock.sleep(timeout));
-        was_for_hedge
+    /// Returns why the timer has fired, and restarts it after a hedge. An overdue read hedges again whenever its
+    /// waiting time has doubled, because a second replica, or the target of a read repair, may be silent too.
+    pub(super) fn restart(&mut self, clock: &dyn Clock, time_left: Duration) -> Due {
+        let Some(waited) = self.hedge_after else { return Due::Deadline };
+        let next = self.overdue.max(2 * waited);
+        self.hedge_after = Some(next).filter(|next| *next - waited < time_left);
+        self.sleep = Some(clock.sleep(time_left.min(next - waited)));
+        if waited < self.overdue { Due::EarlyHedge } else { Due::OverdueHedge }
     }
 }

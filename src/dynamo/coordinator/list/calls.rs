@@ -10,7 +10,7 @@ use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
-use crate::dynamo::peers::ExtensionError;
+use crate::dynamo::peers::{ExtensionError, Rank, SILENT_AFTER, Silence};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
@@ -35,9 +35,19 @@ pub(super) fn hedge_delay(coordinator: &Coordinator, plan: &ListPlan, asked: &[S
     let inner = &coordinator.inner;
     inner.hedges.lock().deposit();
     // The samples are mostly of single reads, which take less than a page.
-    let slowest = asked.iter().filter_map(|store| inner.peers.p95(*store)).max();
-    let delay = slowest.map_or(plan.timeout / 8, |p95| (2 * p95).max(MIN_HEDGE_DELAY));
+    let delay_of = |store: &StoreId| {
+        let limit = Silence(&inner.peers).limit(*store);
+        inner.peers.p95(*store).map_or(limit.min(plan.timeout / 8), |p95| (2 * p95).clamp(MIN_HEDGE_DELAY, limit))
+    };
+    let delay = asked.iter().filter(|store| **store != inner.me).map(delay_of).max().unwrap_or(SILENT_AFTER);
     (plan.r != Level::All).then_some(delay)
+}
+
+/// Returns whether a page that has waited for these replicas since `began` may hedge. That is free if one is silent.
+pub(super) fn may_hedge(coordinator: &Coordinator, mut awaited: impl Iterator<Item = StoreId>, began: Mono) -> bool {
+    let inner = &coordinator.inner;
+    let waited = inner.env.clock.now().since(began);
+    awaited.any(|store| Silence(&inner.peers).is_silent(store, waited)) || inner.hedges.lock().spend()
 }
 
 /// The time that a replica gets for one request. A slow replica returns the keys that it has read by then.
@@ -111,7 +121,7 @@ impl ListCall {
             tokio::select! {
                 biased;
                 listed = self.list_at_peer(store, list, budget) => listed?,
-                () = self.until_down(store), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
+                () = Silence(&inner.peers).until_ranked(store, Rank::Down), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
             }
         };
         let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
@@ -119,12 +129,6 @@ impl ListCall {
             |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
         let unable = listed.unable.into_iter().map(from_wire).collect();
         Ok((KeyRangeReply { keys: keys.ok_or(NoVote::Failed)?, whole: listed.whole, unable }, listed.read))
-    }
-
-    async fn until_down(&self, store: StoreId) {
-        let peers = &self.coordinator.inner.peers;
-        let mut changes = peers.watch();
-        while peers.up().is_up(store) && changes.changed().await.is_ok() {}
     }
 
     async fn list_at_peer(&self, store: StoreId, list: List, budget: Duration) -> Result<ListKeysReply, NoVote> {

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{CallLimit, ListCall, hedge_delay};
+use super::calls::{CallLimit, ListCall, hedge_delay, may_hedge};
 use super::page_digest::PageDigest;
 use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::peers::SILENT_AFTER;
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::lists::{List, ListSavings};
@@ -236,6 +237,7 @@ impl<'a> GroupRead<'a> {
         let mut digests = Vec::new();
         // The first replica sends objects, and so does any that is asked later, because it may replace that one.
         let mut is_first_batch = true;
+        let began = clock.now();
         let mut hedge = self.hedge_delay(&unasked).map(|delay| clock.sleep(delay));
         loop {
             while let Some(store) = self.take_needed(&mut unasked, &[&awaited[..], &answered[..]].concat()) {
@@ -258,8 +260,11 @@ impl<'a> GroupRead<'a> {
                 () = async { hedge.as_mut().expect("the branch is enabled").await }, if hedge.is_some() => None,
             };
             let Some((store, reply)) = reply else {
-                hedge = None;
-                if inner.hedges.lock().spend()
+                hedge = (!unasked.is_empty()).then(|| clock.sleep(SILENT_AFTER.max(clock.now().since(began))));
+                let unanswered =
+                    awaited.iter().copied().filter(|store| digests.iter().all(|(other, _)| other != store));
+                if hedge.is_some()
+                    && may_hedge(self.coordinator, unanswered, began)
                     && let Some(store) = self.take_needed(&mut unasked, &answered)
                 {
                     inner.metrics.quorum.hedges.inc();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::assignment::{Assignment, Failure, Share};
-use super::calls::{CallLimit, ListCall, hedge_delay};
+use super::calls::{CallLimit, ListCall, hedge_delay, may_hedge};
 use super::{FoundKey, GroupPage, ListPlan, ListRules, PageSlot, is_chosen};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::pending::Pending;
@@ -208,7 +208,7 @@ impl<'a> IndexRead<'a> {
             // A large page is slow on every replica, so the others get as long again as the last reply took.
             let delay = min_delay.map_or(plan.timeout, |delay| delay.max(clock.now().since(began)));
             let Ok(reply) = coordinator.inner.env.timeout(delay, pending.next()).await else {
-                next = self.hedge(snapshot.newest(), routes, &attempts);
+                next = self.hedge(snapshot.newest(), routes, &attempts, began);
                 continue;
             };
             let ((attempt, store, max_rows), result) = reply?;
@@ -229,7 +229,7 @@ impl<'a> IndexRead<'a> {
     }
 
     /// Returns an assignment without the silent replicas, if there is one and the hedge budget allows it.
-    fn hedge(&self, layout: &Layout, routes: &Routes, attempts: &[Attempt]) -> Option<Arc<Assignment>> {
+    fn hedge(&self, layout: &Layout, routes: &Routes, attempts: &[Attempt], began: Mono) -> Option<Arc<Assignment>> {
         let Self { coordinator, plan, .. } = *self;
         let inner = &coordinator.inner;
         let silent = || attempts.iter().flat_map(|attempt| attempt.awaited.iter().copied());
@@ -239,7 +239,7 @@ impl<'a> IndexRead<'a> {
         // If a concurrent query has already succeeded without them, this one follows it at no cost.
         let recent = routes.assignments.get(plan, inner.env.clock.now());
         let is_proven = recent.is_some_and(|recent| recent.stores().all(|store| silent().all(|other| other != store)));
-        (assignment.gaps.is_empty() && (is_proven || inner.hedges.lock().spend())).then(|| {
+        (assignment.gaps.is_empty() && (is_proven || may_hedge(coordinator, silent(), began))).then(|| {
             inner.metrics.quorum.hedges.inc();
             assignment.into()
         })

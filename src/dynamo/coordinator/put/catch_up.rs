@@ -81,7 +81,6 @@ impl Coordinator {
             r,
             timeout: half,
             repair: Some(RepairMode::Off),
-            hedge: false,
             trace: located.trace.map(Trace::from),
             ..ReadOptions::default()
         };
