@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Proposer;
-use super::bundles::phase_of;
 use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
 use super::{AtomicResult, PageLoader, lock_waits};
@@ -358,7 +357,7 @@ impl<'a> Batch<'a> {
         let inner = &self.proposer.inner;
         let is_locked = write.object.is_locked();
         inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
-        let is_bundled = self.operations.iter().any(|queued| phase_of(&queued.plan).is_some());
+        let is_bundled = self.operations.iter().any(|queued| queued.plan.operation.step().is_some());
         let candidate =
             Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked, is_bundled };
         let mut votes = VoteCollector::new(self.proposer, located, requirement.clone(), candidate, recorder);

@@ -33,7 +33,7 @@ pub(super) struct Candidate {
     pub(super) epoch: Epoch,
     pub(super) flush: bool,
     pub(super) is_locked: bool,
-    /// Whether it is part of a phase of a transaction, whose requests can share messages.
+    /// Whether it is a step of a transaction, whose requests can share messages.
     pub(super) is_bundled: bool,
 }
 

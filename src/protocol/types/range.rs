@@ -91,9 +91,9 @@ impl ListRange {
             return key;
         }
         let mut position = Vec::with_capacity(key.len() + 2);
-        for byte in key {
-            position.push(!byte);
-            position.extend((byte == 0).then_some(ZERO));
+        for run in key.split_inclusive(|byte| *byte == 0) {
+            position.extend(run.iter().map(|byte| !byte));
+            position.extend(run.ends_with(&[0]).then_some(ZERO));
         }
         position.extend([u8::MAX, END]);
         position.into()

@@ -75,8 +75,10 @@ fn serialize_etag<S: Serializer>(etag: &&ETag, serializer: S) -> Result<S::Ok, S
 
 /// Returns `bytes` if they are UTF-8 without the control characters that take six bytes in JSON.
 fn as_text(bytes: &[u8]) -> Option<&str> {
-    let controls = bytes.iter().filter(|byte| **byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')).count();
-    std::str::from_utf8(bytes).ok().filter(|_| controls == 0)
+    // Unlike `any`, this compiles to vector instructions.
+    let is_control = |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r');
+    let has_control = bytes.iter().fold(false, |found, byte| found | is_control(*byte));
+    std::str::from_utf8(bytes).ok().filter(|_| !has_control)
 }
 
 impl<'a> CompactPage<'a> {

@@ -34,12 +34,14 @@ fn text_size(bytes: &[u8]) -> usize {
     if std::str::from_utf8(bytes).is_err() {
         return 0;
     }
-    let escaped = |byte: &u8| match byte {
-        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
-        ..0x20 => r"\u0000".len(),
-        _ => 1,
+    // Sums of bytes without branches compile to vector instructions. That of a chunk cannot exceed 160.
+    let extra = |byte: u8| {
+        let is_short = u8::from(byte == b'\n') | u8::from(byte == b'\r') | u8::from(byte == b'\t');
+        let is_long = u8::from(byte < b' ') & !is_short;
+        is_short | u8::from(byte == b'"') | u8::from(byte == b'\\') | is_long.wrapping_mul(5)
     };
-    bytes.iter().map(escaped).sum()
+    let of_chunk = |chunk: &[u8]| usize::from(chunk.iter().copied().map(extra).fold(0, u8::wrapping_add));
+    bytes.len() + bytes.chunks(32).map(of_chunk).sum::<usize>()
 }
 
 /// Returns the size of the siblings in the response to a write.
