@@ -25,7 +25,7 @@ use crate::protocol::types::sync::Mutex;
 /// Size of one upload request. S3 allows 10,000 for an object.
 const PART_BYTES: u64 = 8 << 20;
 /// Size of one flushed write to a directory. Other flushes on that disk wait for it.
-const DIRECTORY_PART_BYTES: u64 = 2 << 20;
+const DIRECTORY_PART_BYTES: u64 = 512 << 10;
 /// Number of files in flight, each with one part in memory.
 const CONCURRENCY: usize = 4;
 /// A paced read takes at most this fraction of a second's bytes.
@@ -63,7 +63,8 @@ impl<'a> Uploader<'a> {
             Location::S3 { .. } => PART_BYTES,
             Location::Directory(_) => DIRECTORY_PART_BYTES,
         };
-        let read_bytes = if rate == 0 { MAX_READ_BYTES } else { (rate / READS_PER_SECOND).clamp(1, MAX_READ_BYTES) };
+        let max_read = part_bytes.min(MAX_READ_BYTES);
+        let read_bytes = if rate == 0 { max_read } else { (rate / READS_PER_SECOND).clamp(1, max_read) };
         let pace = (rate > 0).then(|| Mutex::new(TokenBucket::new(rate, read_bytes, env.clock.now())));
         Self { repository, client, env, retry_for, part_bytes, read_bytes, pace, meter: Meter::default() }
     }

@@ -10,6 +10,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tracing::debug;
 
+use super::WorkerRegistry;
+use super::pacer::{Pacer, Priority};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::Replica;
@@ -25,6 +27,8 @@ use crate::protocol::types::Wall;
 
 /// Maximum size of the piece in one peer message, which client requests may wait behind.
 const PIECE_BYTES: u64 = 512 << 10;
+/// The work that a piece counts as. Most of it is done by the command, which this node cannot time.
+const PIECE_TIME: Duration = Duration::from_millis(4);
 /// Maximum number of reads that a node relays at once.
 const MAX_READS: usize = 8;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,14 +41,17 @@ pub(crate) struct Backups {
     layouts: LayoutManager,
     metrics: Arc<Metrics>,
     reads: Semaphore,
+    pacer: Arc<Pacer>,
 }
 
 impl Backups {
-    pub(crate) fn start(context: &NodeContext) -> Self {
+    pub(crate) fn start(context: &NodeContext, registry: &WorkerRegistry) -> Self {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let stored = replica.storage().get(Keyspace::Meta, meta_keys::LAST_BACKUP).ok().flatten();
         metrics.backups.last.set(stored.and_then(|at| at[..].try_into().ok()).map_or(0, i64::from_be_bytes));
-        peers.register(replica.clone(), |replica, _, request| async move { read_local(&replica, request).await });
+        peers.register((replica.clone(), Arc::clone(&registry.pacer)), |(replica, pacer), _, request| async move {
+            read_local(&replica, &pacer, request).await
+        });
         peers.register((replica.clone(), Arc::clone(metrics)), |(replica, metrics), _, completed| async move {
             remember(&replica, &metrics, &completed).await;
         });
@@ -55,6 +62,7 @@ impl Backups {
             layouts: layout_manager.clone(),
             metrics: Arc::clone(metrics),
             reads: Semaphore::new(MAX_READS),
+            pacer: Arc::clone(&registry.pacer),
         }
     }
 
@@ -98,7 +106,7 @@ impl Backups {
         let member = layouts.newest().members().iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| Error::refused(ErrorCode::NotKnown, format!("{name:?} is not a member")))?;
         let reply = if member.store == layouts.me {
-            read_local(&self.replica, request).await
+            read_local(&self.replica, &self.pacer, request).await
         } else {
             self.peers.send(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
                 let code = if error == ExtensionError::Unsupported { ErrorCode::NotYet } else { ErrorCode::NotServing };
@@ -138,7 +146,8 @@ async fn remember(replica: &Replica, metrics: &Metrics, completed: &BackupComple
     }
 }
 
-async fn read_local(replica: &Replica, request: SnapshotReadRequest) -> SnapshotReadReply {
+async fn read_local(replica: &Replica, pacer: &Pacer, request: SnapshotReadRequest) -> SnapshotReadReply {
+    pacer.rest(Priority::Bulk, PIECE_TIME * request.length.min(PIECE_BYTES) as u32 / PIECE_BYTES as u32).await;
     let read = replica.with_copies(move |copies| read_copy(copies, &request)).await;
     read.unwrap_or_else(|error| SnapshotReadReply { storage_error: Some(error.to_string()), ..Default::default() })
 }

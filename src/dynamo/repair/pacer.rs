@@ -2,7 +2,8 @@
 //!
 //! A worker does one step, then rests for a multiple of the time that the step took. It rests only while there is a
 //! reason to yield, and holds no guard or lock meanwhile. A step's time includes its waits for disks and peers, so a
-//! loaded cluster gets longer rests. Each rest has a limit, so every worker makes progress.
+//! loaded cluster gets longer rests. Work that can wait also rests longer while the node's commits are slower than usual.
+//! Each rest has a limit, so every worker makes progress.
 //!
 //! Hint delivery and recovery never rest, because data lacks a replica until they finish.
 
@@ -18,41 +19,59 @@ use crate::protocol::types::sync::Mutex;
 pub(super) enum Priority {
     /// Work that restores replicas or must keep up with the clients' writes. Each task works a third of the time.
     High,
-    /// Work that can wait. All of it together gets a twentieth of the time.
+    /// Work that copies much data. Each task works a sixth of the time, and less while commits are slow.
+    Bulk,
+    /// Work that can wait. All of it together gets a twentieth of the time, and less while commits are slow.
     Low,
 }
 
 impl Priority {
     /// Returns the rest that a step earns. It has a limit, because a very slow step was mostly waiting.
-    fn rest_for(self, worked: Duration) -> Duration {
+    fn rest_for(self, worked: Duration, slowdown: u32) -> Duration {
         match self {
             Self::High => worked.saturating_mul(2).min(Duration::from_millis(500)),
-            Self::Low => worked.saturating_mul(19).min(Duration::from_secs(2)),
+            Self::Bulk => worked.saturating_mul(5 * slowdown).min(Duration::from_millis(500)),
+            Self::Low => worked.saturating_mul(19 * slowdown).min(Duration::from_secs(2)),
         }
     }
+}
+
+/// The demand that workers yield to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Load {
+    Idle,
+    /// Commits take `slowdown` times as long as usual.
+    Busy {
+        slowdown: u32,
+    },
 }
 
 /// The schedule of rests that a node's workers share.
 pub(super) struct Pacer {
     clock: Arc<dyn Clock>,
-    should_yield: Box<dyn Fn() -> bool + Send + Sync>,
+    load: Box<dyn Fn() -> Load + Send + Sync>,
     /// The end of the last low-priority rest. These rests follow one another, so that more workers get no more time.
     low_rests_end: Mutex<Mono>,
 }
 
 impl Pacer {
-    pub(super) fn new(env: &Env, should_yield: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { clock: Arc::clone(&env.clock), should_yield: Box::new(should_yield), low_rests_end: Mutex::default() }
+    pub(super) fn new(env: &Env, load: impl Fn() -> Load + Send + Sync + 'static) -> Self {
+        Self { clock: Arc::clone(&env.clock), load: Box::new(load), low_rests_end: Mutex::default() }
+    }
+
+    pub(super) fn is_yielding(&self) -> bool {
+        matches!((self.load)(), Load::Busy { .. })
     }
 
     /// Accounts for a step that took `worked`, and returns the time for which the caller must rest, if any.
     pub(super) fn charge(&self, priority: Priority, worked: Duration) -> Option<Duration> {
-        if worked.is_zero() || !(self.should_yield)() {
+        if worked.is_zero() {
             return None;
         }
-        let rest = priority.rest_for(worked);
+        let Load::Busy { slowdown } = (self.load)() else { return None };
+        let rest = priority.rest_for(worked, slowdown);
         match priority {
-            Priority::High => Some(rest),
+            Priority::High | Priority::Bulk => Some(rest),
             Priority::Low => {
                 let now = self.clock.now();
                 let mut end = self.low_rests_end.lock();
@@ -82,6 +101,8 @@ mod tests {
     use crate::protocol::types::Wall;
 
     const STEP: Duration = Duration::from_millis(10);
+    const BUSY: Load = Load::Busy { slowdown: 1 };
+    const SLOW: Load = Load::Busy { slowdown: 5 };
 
     /// A clock that follows tokio's paused time, which the system clock's `now` does not.
     #[derive(Debug)]
@@ -108,10 +129,10 @@ mod tests {
     }
 
     /// Returns the number of steps that `workers` finish together in the time of 1,000 steps.
-    async fn steps_done(priority: Priority, workers: usize, busy: bool) -> u32 {
+    async fn steps_done(priority: Priority, workers: usize, load: Load) -> u32 {
         let env = paused_env();
         let steps = Cell::new(0);
-        let pacer = Pacer::new(&env, move || busy);
+        let pacer = Pacer::new(&env, move || load);
         let work = async || {
             for _ in 0..1000 {
                 env.clock.sleep(STEP).await;
@@ -129,21 +150,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn workers_get_their_share_of_a_busy_node_and_all_of_an_idle_one() {
-        for (priority, workers, busy, expected) in [
-            (Priority::Low, 1, false, 900..=1000),
-            (Priority::Low, 1, true, 45..=55),
-            (Priority::Low, 4, true, 45..=60),
-            (Priority::High, 1, true, 300..=340),
-            (Priority::High, 4, true, 1200..=1360),
+        for (priority, workers, load, expected) in [
+            (Priority::Low, 1, Load::Idle, 900..=1000),
+            (Priority::Low, 1, BUSY, 45..=55),
+            (Priority::Low, 4, BUSY, 45..=60),
+            (Priority::High, 1, BUSY, 300..=340),
+            (Priority::High, 4, BUSY, 1200..=1360),
+            (Priority::High, 1, SLOW, 300..=340),
+            (Priority::Bulk, 1, BUSY, 160..=170),
+            (Priority::Bulk, 1, SLOW, 36..=41),
+            (Priority::Low, 1, SLOW, 10..=12),
         ] {
-            let steps = steps_done(priority, workers, busy).await;
-            assert!(expected.contains(&steps), "{steps} steps by {workers} at {priority:?}, busy: {busy}");
+            let steps = steps_done(priority, workers, load).await;
+            assert!(expected.contains(&steps), "{steps} steps by {workers} at {priority:?}, {load:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn rests_have_a_limit_and_low_priority_does_not_delay_high() {
-        let pacer = Pacer::new(&paused_env(), || true);
+        let pacer = Pacer::new(&paused_env(), || SLOW);
         let hour = Duration::from_secs(3600);
         assert_eq!(pacer.charge(Priority::Low, hour), Some(Duration::from_secs(2)));
         assert_eq!(pacer.charge(Priority::High, hour), Some(Duration::from_millis(500)));

@@ -13,7 +13,7 @@
 //! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
 //! transfers; each persists progress together with the data merged before it.
 //!
-//! Limits: four transfers at a time, each with one 1 MiB page in flight, and a shared byte rate. A
+//! Limits: four transfers at a time, each with one page of up to 1 MiB in flight, and a shared byte rate. A
 //! transfer rests after each page (see `pacer`). A failed transfer waits for the next round, and low disk space ends
 //! the round. Degraded sources are read last.
 
@@ -47,6 +47,8 @@ use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
+/// The size of a page on a busy cluster. Clients' writes wait while a storage thread reads or merges one.
+const SMALL_PAGE: u32 = 256 << 10;
 const MAX_CONCURRENT_TRANSFERS: usize = 4;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 /// Maximum interval between rounds while transfers remain.
@@ -330,11 +332,12 @@ impl Transfers {
                 // A newer layout may need different transfers.
                 return Err(TransferError::NotYet);
             }
+            let max_bytes = if self.inner.worker.is_yielding() { SMALL_PAGE } else { PAGE };
             // A run has few local keys, so most of an inventory would lie beyond the page.
             let inventory = if loader.is_staging() {
                 Ok(Default::default())
             } else {
-                replica.inventory(partition, after.clone(), PAGE as usize).await
+                replica.inventory(partition, after.clone(), max_bytes as usize).await
             };
             let (held, scanned_bytes) = match inventory {
                 Ok((inventory, bytes)) => (inventory.encode(), bytes as u64),
@@ -345,7 +348,7 @@ impl Transfers {
                 }
                 Err(error) => return Err(failed(error.to_string())),
             };
-            let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes: PAGE, held };
+            let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes, held };
             let page = match peers
                 .call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT)
                 .await
@@ -369,7 +372,7 @@ impl Transfers {
             } else {
                 pace.await;
             }
-            self.inner.worker.rest(Priority::High, worked).await;
+            self.inner.worker.rest(Priority::Bulk, worked).await;
             after = match next? {
                 (Pages::Discarded, _) => checkpoint.clone(),
                 (_, None) => return Ok(!after.is_empty()),

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::pacer::{Pacer, Priority};
-use crate::dynamo::peers::Peers;
+use super::pacer::{Load, Pacer, Priority};
+use crate::dynamo::cluster::NodeContext;
 use crate::platform::env::{Clock, Env};
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::types::sync::Mutex;
@@ -23,7 +23,7 @@ use crate::protocol::types::{Setting, Wall};
 #[derive(Clone)]
 pub struct WorkerRegistry {
     clock: Arc<dyn Clock>,
-    pacer: Arc<Pacer>,
+    pub(super) pacer: Arc<Pacer>,
     workers: Arc<Mutex<Vec<Worker>>>,
 }
 
@@ -37,14 +37,21 @@ impl WorkerRegistry {
     /// Creates an empty registry, whose workers run at full speed.
     #[must_use]
     pub fn new(env: &Env) -> Self {
-        Self::paced_by(env, Pacer::new(env, || false))
+        Self::paced_by(env, Pacer::new(env, || Load::Idle))
     }
 
     /// Creates an empty registry, whose workers yield while this node's disk is degraded or any member serves clients.
     /// Any member counts, because a step also loads the peers, and nodes may share a machine.
-    pub(crate) fn yielding(env: &Env, peers: Peers) -> Self {
-        let should_yield = move || peers.is_busy() || matches!(peers.own_degradation(), Some(Cause::SlowDisk));
-        Self::paced_by(env, Pacer::new(env, should_yield))
+    pub(crate) fn yielding(context: &NodeContext) -> Self {
+        let NodeContext { env, peers, replica, .. } = context.clone();
+        let load = move || {
+            if peers.is_busy() || peers.own_degradation() == Some(Cause::SlowDisk) {
+                Load::Busy { slowdown: replica.health().commit_latency.lock().slowdown(env.clock.now()) }
+            } else {
+                Load::Idle
+            }
+        };
+        Self::paced_by(&context.env, Pacer::new(&context.env, load))
     }
 
     fn paced_by(env: &Env, pacer: Pacer) -> Self {
@@ -197,6 +204,11 @@ impl Worker {
             // Cannot fail, because the worker owns the sender.
             let _ = self.inner.control.subscribe().wait_for(|orders| !orders.paused).await;
         }
+    }
+
+    /// Returns whether clients would wait for a long step.
+    pub(super) fn is_yielding(&self) -> bool {
+        self.inner.pacer.is_yielding()
     }
 
     /// Yields to clients after a step that took `worked`. Call only at a safe point.

@@ -18,6 +18,7 @@ use super::disk_space::{DiskSpaceTracker, Reserve};
 use super::identity::partition_key;
 use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
+use crate::protocol::pacing::CommitLatency;
 use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
 
@@ -43,6 +44,7 @@ pub struct Health {
     /// Number of commits that wait for free disk space.
     pub(super) space_waiters: Arc<AtomicUsize>,
     disk_space: DiskSpaceTracker,
+    pub(crate) commit_latency: Mutex<CommitLatency>,
     changes: watch::Sender<u64>,
 }
 
@@ -77,7 +79,16 @@ impl Health {
         let read_only = AtomicBool::new(false);
         let changes = watch::channel(0).0;
         let tracker = DiskSpaceTracker::open(storage, reserve);
-        Ok(Self { problems, count, marking, read_only, space_waiters: Arc::default(), disk_space: tracker, changes })
+        Ok(Self {
+            problems,
+            count,
+            marking,
+            read_only,
+            space_waiters: Arc::default(),
+            disk_space: tracker,
+            commit_latency: Mutex::default(),
+            changes,
+        })
     }
 
     /// Returns whether no partition is unsynced and no key is quarantined. Takes no lock.

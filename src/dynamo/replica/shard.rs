@@ -425,7 +425,12 @@ impl Shard {
         match committed {
             Ok((committed, role)) => {
                 let replica = &self.metrics.replica;
-                replica.commit_seconds.observe(self.env.clock.now().since(began).as_secs_f64());
+                let now = self.env.clock.now();
+                replica.commit_seconds.observe(now.since(began).as_secs_f64());
+                if !nothing_new {
+                    let simulated = committed.stall + self.storage.simulated_flush_time();
+                    self.health.commit_latency.lock().record(now, now.since(began) + simulated);
+                }
                 if durability == Durability::Flush && role == CommitRole::Leader {
                     replica.flushes.inc();
                 }

@@ -189,7 +189,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     names::serve(&context);
     stranded::serve(&context);
     survey::serve(&context);
-    let backups = repair::Backups::start(&context);
+    let worker_registry = WorkerRegistry::yielding(&context);
+    let backups = repair::Backups::start(&context, &worker_registry);
     let feeds = Feeds::start(&context, &proposer, drift);
     let transactor = Transactor::start(&context, &proposer, &cache, node_options.resources.responses);
     let collections = Collections::start(&context, &proposer, &transactor);
@@ -198,7 +199,6 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
     let usage = Usage::start(&context, &buckets, &cache, meter);
     peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
-    let worker_registry = WorkerRegistry::yielding(&env, peers.clone());
     Ok(NodeState {
         env,
         current_config: ArcSwap::from_pointee(config.clone()),

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{CopyFile, CopySize, StorageError};
+use super::{CopyFile, CopySize, StorageError, file_steps};
 
 pub use crate::platform::storage::compat::directories_aliases::*;
 
@@ -104,7 +104,7 @@ impl Directories {
         with_path(&store, fs::create_dir(&store))?;
         for entry in with_path(&staged, fs::read_dir(&staged))? {
             let file = with_path(&staged, entry)?.file_name();
-            with_path(&store, fs::copy(staged.join(&file), store.join(&file)))?;
+            with_path(&store, file_steps::copy(&staged.join(&file), &store.join(&file)))?;
         }
         sync(&self.partial_path(name))?;
         remove_if_present(&staged)
@@ -246,6 +246,7 @@ impl Directories {
         }
         with_path(&whole, fs::rename(&whole, &part))?;
         sync(&self.root)?;
+        file_steps::remove_large_files(&part.join(STORE));
         with_path(&part, fs::remove_dir_all(&part))
     }
 }

@@ -18,6 +18,8 @@ mod compat;
 mod copies;
 #[cfg(feature = "rocksdb")]
 pub mod directories;
+#[cfg(feature = "rocksdb")]
+mod file_steps;
 pub(crate) mod flush_delay;
 mod maintenance;
 pub mod memory;

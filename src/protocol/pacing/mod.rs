@@ -6,6 +6,7 @@
 //! - `SharedRate`: one node's part of a rate limit for the whole cluster.
 //! - [`Breaker`]: a circuit breaker per peer.
 //! - [`LatencyWindow`]: latency quantiles per peer.
+//! - `CommitLatency`: how much slower than usual a store commits.
 //! - [`AdaptiveWindow`]: a limit on requests in flight to a peer.
 //! - [`ConcurrencyLimit`]: a limit on client requests running on a node.
 
@@ -13,6 +14,7 @@ mod backoff;
 mod breaker;
 mod bucket;
 mod budget;
+mod commit_latency;
 mod compat;
 mod concurrency;
 mod latency;
@@ -25,6 +27,7 @@ pub use backoff::Backoff;
 pub use breaker::{Breaker, BreakerRules, BreakerState};
 pub use bucket::TokenBucket;
 pub use budget::Budget;
+pub(crate) use commit_latency::CommitLatency;
 pub use concurrency::{ConcurrencyLimit, LoadSample};
 pub use latency::LatencyWindow;
 pub(crate) use log_limiter::LogLimiter;

@@ -4,6 +4,7 @@
 
 mod detection;
 mod load;
+mod pacing;
 mod progress;
 mod withdrawal;
 

@@ -17,6 +17,7 @@ use super::open::open_leniently;
 use super::tuning::last_level_options;
 use super::{RocksStorage, write_error};
 use crate::platform::storage::directories::{sync, with_path};
+use crate::platform::storage::file_steps::STEP_BYTES;
 use crate::platform::storage::{Keyspace, StorageError, TableFile};
 
 /// The error of a file whose range has keys in a memtable. RocksDB has no error kind for that.
@@ -28,13 +29,21 @@ static OPTIONS: LazyLock<[Options; Keyspace::ALL.len()]> = LazyLock::new(|| Keys
 
 struct StagedFile {
     writer: SstFileWriter<'static>,
+    /// A second handle, because the writer syncs only the finished file.
+    handle: fs::File,
+    synced_bytes: u64,
     path: PathBuf,
     is_kept: Arc<AtomicBool>,
 }
 
 impl TableFile for StagedFile {
     fn put(&mut self, key: &Bytes, value: &Bytes) -> Result<(), StorageError> {
-        self.writer.put(key, value).map_err(|error| write_error(&error))
+        self.writer.put(key, value).map_err(|error| write_error(&error))?;
+        if self.writer.file_size() >= self.synced_bytes + STEP_BYTES {
+            self.synced_bytes = self.writer.file_size();
+            with_path(&self.path, self.handle.sync_data())?;
+        }
+        Ok(())
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
@@ -60,9 +69,9 @@ impl RocksStorage {
         let number = self.staged_files.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{}-{number}.{EXTENSION}", keyspace.name()));
         // A file that a crash has left may be a second link to a live table file, which must not be overwritten.
-        with_path(&path, fs::File::create_new(&path))?;
+        let handle = with_path(&path, fs::File::create_new(&path))?;
         let writer = SstFileWriter::create(&OPTIONS[keyspace as usize]);
-        let file = StagedFile { writer, path, is_kept: Arc::clone(&self.keeps_staged_files) };
+        let file = StagedFile { writer, handle, synced_bytes: 0, path, is_kept: Arc::clone(&self.keeps_staged_files) };
         file.writer.open(&file.path).map_err(|error| write_error(&error))?;
         Ok(Box::new(file))
     }

@@ -1,0 +1,58 @@
+//! A join yields to clients, and further while flushes are slower than usual, but it always finishes.
+
+use std::time::Duration;
+
+use quorate::WriteOptions;
+use quorate::sim::cluster::Setup;
+
+use super::MS;
+use crate::down_members::{admit, complete};
+use crate::sloppy::{SECOND, sim};
+use crate::world::{World, id};
+
+/// Returns the simulated time in which a joiner copies 100 partitions. Its flushes take up to 20 ms meanwhile, and took
+/// up to `usual_flush` before.
+fn copy_time(has_clients: bool, usual_flush: Duration) -> u64 {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { partitions: 1024, lag: 0.0, ..Setup::new(1, 3) }).await;
+        let kv = world.cluster.kv(0).unwrap();
+        let write = async {
+            for key in 0_u64.. {
+                kv.put(id("b", &key.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
+                time.sleep(10 * MS).await;
+            }
+        };
+        let join = async {
+            time.sleep(SECOND).await;
+            // A page takes a round trip, which is the work that the rests are multiples of.
+            let joiner = admit(&world).await;
+            (0..3).for_each(|source| world.delay(source, joiner, 30 * MS));
+            world.cluster.disk(joiner, |disk| disk.slow(usual_flush));
+            let node = world.cluster.node(joiner).unwrap();
+            let time_at = async |copied| {
+                assert!(world.cluster.until(120 * SECOND, || node.metrics().layout.transfers.get() >= copied).await);
+                time.now()
+            };
+            time_at(200).await;
+            world.cluster.disk(joiner, |disk| disk.slow(20 * MS));
+            let began = time_at(250).await;
+            let took = time_at(350).await - began;
+            complete(&world, 4).await;
+            took
+        };
+        tokio::select! {
+            biased;
+            took = join => took,
+            () = write, if has_clients => unreachable!("the client never stops"),
+        }
+    })
+}
+
+#[test]
+fn join_slows_down_with_the_flushes_and_speeds_up_without_clients() {
+    let idle = copy_time(false, MS);
+    let busy = copy_time(true, 20 * MS);
+    let slowed = copy_time(true, MS);
+    // The limit on a rest keeps the last ratio near two.
+    assert!(2 * idle < busy && 3 * busy < 2 * slowed, "idle: {idle} µs, busy: {busy} µs, with slowed flushes: {slowed} µs");
+}
