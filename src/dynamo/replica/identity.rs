@@ -5,8 +5,8 @@
 //! *incarnation* survives a restart only if the shutdown was clean **and** a peer confirms that it saw no later run.
 //! Otherwise it is regenerated, which is always safe and costs one entry in some version vectors.
 //!
-//! An actor ID is `hash(incarnation, partition, tenure)`, where the tenure is a random ownership ID. All identity state
-//! is flushed before use, regardless of `durability`.
+//! An actor ID is `hash(incarnation, partition, tenure)`, where the tenure is a random ownership ID. Both are
+//! flushed before use, regardless of `durability`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -568,7 +568,10 @@ impl Identity {
         *floor = dropped.max(*floor);
     }
 
-    /// Durably extends the upper bound on issued timestamps, unless the clock was reset since `era`.
+    /// Extends the upper bound on issued timestamps, unless the clock was reset since `era`.
+    ///
+    /// The log has the lease before the write that needs it, so they share a flush. A power cut before that can lose both,
+    /// but the node then starts a new incarnation (I-MINT).
     pub(super) fn extend_lease(&self, era: u64, last: Stamp, wall: Wall) -> Result<TimestampLease, StorageError> {
         let _changing = self.changing.lock();
         let (held, now) = {
@@ -581,7 +584,7 @@ impl Identity {
         }
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, mark.0.to_be_bytes().to_vec());
-        self.storage.commit(batch, Durability::Flush)?;
+        self.storage.commit(batch, Durability::Os)?;
         let lease = TimestampLease { until: mark };
         self.write().lease = lease;
         Ok(lease)

@@ -80,7 +80,6 @@ pub(crate) use upkeep::old_copies::remove_old_copies;
 pub(crate) use upkeep::pressure::short_grace;
 pub(crate) use upkeep::scan::end_of_bucket;
 pub use upkeep::scrub::{Leaves, Scrubbed};
-pub(crate) use upkeep::timestamp_lease::renew_timestamp_lease;
 
 use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::platform::metrics::Metrics;

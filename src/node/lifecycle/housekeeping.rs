@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::dynamo::replica::renew_timestamp_lease;
 use crate::node::NodeServices;
 use crate::node::state::NodeState;
 use crate::protocol::membership::degradation::Cause;
@@ -40,16 +39,14 @@ pub(super) async fn run(services: Arc<NodeServices>) {
     }
 }
 
-/// Periodically measures free disk space, deletes obsolete marks, renews the timestamp lease and probes a slow disk. Runs
-/// as its own task so that a hung disk does not stall housekeeping.
+/// Periodically measures free disk space, deletes obsolete marks and probes a slow disk. Runs as its own task so that a
+/// hung disk does not stall housekeeping.
 pub(super) async fn monitor_disk(node: Arc<NodeState>) {
     loop {
         node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
         node.replica.measure().await;
         // A mark that stays is found again at the next interval or start.
         let _ = node.replica.isolated_writes().delete_obsolete(&node.replica).await;
-        // A write that finds no lease takes one itself.
-        let _ = renew_timestamp_lease(&node.replica).await;
         if node.peers.own_degradation() == Some(Cause::SlowDisk) || node.disk_fault().is_some() {
             node.replica.probe_disk().await;
         }

@@ -44,7 +44,7 @@ impl NodeClock {
 /// wall clock has moved back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimestampLease {
-    /// Flushed high-water mark. Timestamps up to and including it may be used.
+    /// Stored high-water mark. Timestamps up to and including it may be used.
     pub until: Stamp,
 }
 
@@ -60,14 +60,14 @@ impl TimestampLease {
         reading <= self.until
     }
 
-    /// Computes the next mark to flush. The full lead is added to the wall clock rather than to `last`: a restarted
+    /// Computes the next mark to store. The full lead is added to the wall clock rather than to `last`: a restarted
     /// clock begins at the previous mark, so each restart would otherwise push it further into the future.
     #[must_use]
     pub fn next_mark(last: Stamp, wall: Wall) -> Stamp {
         Stamp::at((wall + Self::AHEAD).max(last.wall() + Self::MIN_LEAD))
     }
 
-    /// Returns whether less than half of the lease remains, so that the next mark should be flushed.
+    /// Returns whether less than half of the lease remains, so that the next mark should be stored.
     #[must_use]
     pub fn needs_renewal(self, last: Stamp, wall: Wall) -> bool {
         last > self.until || Stamp::at(wall + Self::AHEAD / 2) > self.until

@@ -198,6 +198,23 @@ fn set_through_a_stale_coordinator_replaces_acknowledged_increments() {
 }
 
 #[test]
+fn set_through_a_node_that_has_just_restarted_loses_to_a_later_one() {
+    sim(1, |time| async move {
+        let (world, [first, _, third, _]) = start(time, "map", None).await;
+        let set = |value: &str| Update::new().set("f", value).unwrap();
+        world.patch(first, set("old"), at(Level::All)).await.unwrap();
+        world.kill(first);
+        world.revive(first).await;
+        world.cut(first, third);
+        world.lose(move |_, _, request| is_replication(request));
+        world.patch(first, set("earlier"), at(Level::One)).await.unwrap();
+        time.sleep(SECOND).await;
+        world.patch(third, set("later"), at(Level::One)).await.unwrap();
+        assert_eq!(world.merged_value().await, json!({"f": "later"}));
+    });
+}
+
+#[test]
 fn retry_through_a_coordinator_that_cannot_see_the_first_attempt_counts_once() {
     for (idempotency_key, expected) in [(Some("retried"), 6), (None, 11)] {
         sim(1, |time| async move {

@@ -179,7 +179,7 @@ impl Shard {
         let wall = self.time_of_write(local, &write.payload)?;
         self.isolated_writes.mark(self, place, wall)?;
         let reading = self.clock.next(wall);
-        if !minter.lease.covers(reading) {
+        if minter.lease.needs_renewal(reading, wall) {
             minter.lease = self.identity.extend_lease(minter.era, reading, wall).map_err(|failed| {
                 self.enter_read_only(&failed);
                 ReplicaError::from_commit(&failed)
@@ -190,6 +190,11 @@ impl Shard {
             return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
         }
         let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
+        // After a restart the node's clock leads the wall clock, which would let this write win against later ones. An
+        // owner needs no lead, because its earlier dots for the key are in the object or below the watermark (I-MINT).
+        let is_ordered_by_time = rules.last_write_wins || Command::data_type_of(&write.payload).is_some();
+        let avoids_lead = is_ordered_by_time && on_hint.is_none() && reading.wall() > wall;
+        let reading = if avoids_lead { Stamp::at(wall) } else { reading };
         if let Some(command) = Command::of(&write.payload) {
             let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
             let stamp = reading.max(minter.floor.next());
@@ -209,10 +214,6 @@ impl Shard {
             // A collected dot would look like an unseen write and stop the object from ever expiring.
             self.gc_states.strip_context(place, context);
         }
-        // After a restart the node's clock leads the wall clock, which would let this write win against later ones. An
-        // owner needs no lead, because its earlier dots for the key are in the object or below the watermark (I-MINT).
-        let avoids_lead = rules.last_write_wins && on_hint.is_none() && reading.wall() > wall;
-        let reading = if avoids_lead { Stamp::at(wall) } else { reading };
         let minted = causality::write(base, write, actor, reading, floor, rules);
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime.into());

@@ -14,4 +14,3 @@ pub(super) mod old_copies;
 pub(super) mod pressure;
 pub(super) mod scan;
 pub(super) mod scrub;
-pub(super) mod timestamp_lease;
