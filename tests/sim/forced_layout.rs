@@ -117,7 +117,9 @@ fn forced_layout_restores_service_and_excludes_lost_nodes() {
                     Err(known) => assert_eq!(known.code, ErrorCode::LayoutRefused, "seed {seed}: {known}"),
                 }
             }
-            let complete = || (0..2).all(|machine| cluster.node(machine).unwrap().layout().complete);
+            // A node reports a change as complete a moment before it stops using the old layout.
+            let complete =
+                || [&one, &other].iter().all(|node| node.layouts().snapshot().unwrap().live() == [started.version]);
             assert!(cluster.until(120 * SECOND, complete).await, "seed {seed}: {:?}", one.layout());
             for key in 0..KEYS {
                 let name = format!("k{key}");

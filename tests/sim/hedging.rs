@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::kv::ChangeOptions;
 use quorate::listing::{ListOptions, ListRange};
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
@@ -25,6 +26,7 @@ enum Request {
     Put,
     IdempotentPut,
     Range,
+    FeedPage,
 }
 
 /// Returns the simulated time that a request to the bucket `b` takes.
@@ -38,6 +40,11 @@ async fn timed(world: &World, machine: usize, request: Request) -> Result<Durati
         Request::Put => _ = kv.put(id, "v".into(), write).await?,
         Request::IdempotentPut => {
             kv.put(id, "v".into(), WriteOptions { idempotency_key: Some(began.to_string().into()), ..write }).await?;
+        }
+        Request::FeedPage => {
+            let mut options = ChangeOptions::default();
+            options.timeout = LONG_TIMEOUT;
+            kv.changes(Bucket::new("b").unwrap(), options).await?;
         }
         Request::Range => {
             let options = ListOptions {
@@ -54,7 +61,7 @@ async fn timed(world: &World, machine: usize, request: Request) -> Result<Durati
 
 async fn world_with_key(time: SimTime, setup: Setup, mode: &str) -> World {
     let world = World::of(time, Setup { lag: 0.0, ..setup }).await;
-    world.configure("b", json!({"group_by": "/", "mode": mode})).await;
+    world.configure("b", json!({"group_by": "/", "mode": mode, "changes": true})).await;
     timed(&world, 0, Request::Put).await.unwrap();
     time.sleep(SECOND).await;
     world
@@ -97,11 +104,46 @@ fn no_request_waits_for_a_link_that_has_just_begun_to_drop_messages() {
                         assert!(took < SOON, "{request:?} in {mode} through n{machine} waited {took:?} for n{silent}");
                         world.heal();
                         // The nodes must not avoid the link before the next cut.
-                        time.sleep(30 * SECOND).await;
+                        time.sleep(5 * SECOND).await;
                     }
                 }
             });
         }
+    }
+}
+
+#[test]
+fn write_with_the_default_timeout_avoids_a_stopped_owner_in_another_zone() {
+    for stopped in 0..3 {
+        sim(1, |time| async move {
+            let world = world_with_key(time, Setup::new(1, 4), "lww").await;
+            let [owners @ .., other] = world.by_ownership("b");
+            owners.iter().for_each(|owner| world.delay(other, *owner, Duration::from_millis(2)));
+            time.sleep(5 * SECOND).await;
+            world.cluster.pause(owners[stopped]);
+            world
+                .cluster
+                .kv(other)
+                .unwrap()
+                .put(world::id("b", "k"), "v".into(), WriteOptions::default())
+                .await
+                .unwrap();
+        });
+    }
+}
+
+#[test]
+fn reads_leave_an_owner_that_stops_just_after_it_has_answered() {
+    for request in [Request::Get, Request::FeedPage] {
+        sim(1, |time| async move {
+            let world = world_with_key(time, Setup::new(1, 4), "linearizable").await;
+            let owners = world.owners(&world::id("b", KEY));
+            let other = (0..4).find(|machine| !owners.contains(machine)).unwrap();
+            timed(&world, other, request).await.unwrap();
+            world.cluster.pause(owners[0]);
+            let took = timed(&world, other, request).await.unwrap();
+            assert!(took < 2 * SOON, "{request:?} waited {took:?}");
+        });
     }
 }
 

@@ -100,7 +100,7 @@ impl Coordinator {
             let host = hosts.next().filter(|_| !rest.is_zero());
             requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
             let silence = async {
-                match host.filter(|_| options.hedge && options.r != Level::All) {
+                match host.filter(|_| options.hedge) {
                     Some(host) => {
                         _ = self.inner.env.timeout(rest / 2, Silence(&self.inner.peers).until_silent(host)).await
                     }
@@ -167,10 +167,8 @@ impl Coordinator {
         located: &ObjectRoute,
         write: &QuorumWrite,
     ) -> Result<CoordinatedWrite, Error> {
-        let mut hosts = self.forwarding_targets(located, write.w, Some(write));
-        let timeout = time_left(write.deadline, self.inner.env.clock.now());
-        Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
-        self.forward_write_to(located, write, &hosts, self.no_coordinator_error(located, write.w, "write")).await
+        let hosts = self.forwarding_targets(located, write.w, Some(write));
+        self.forward_write_to(located, write, hosts, self.no_coordinator_error(located, write.w, "write")).await
     }
 
     /// Forwards a write to the first of `hosts` that accepts it. Returns the error `last` if none could be tried.
@@ -178,12 +176,14 @@ impl Coordinator {
         &self,
         located: &ObjectRoute,
         write: &QuorumWrite,
-        hosts: &[StoreId],
+        mut hosts: Vec<StoreId>,
         mut last: Error,
     ) -> Result<CoordinatedWrite, Error> {
+        let timeout = time_left(write.deadline, self.inner.env.clock.now());
+        Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
-        for &host in hosts {
+        for host in hosts {
             if self.inner.env.clock.now() >= write.deadline {
                 break;
             }

@@ -126,7 +126,7 @@ impl Coordinator {
         if write.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }
-        self.forward_write_to(&located, write, &hosts, last).await
+        self.forward_write_to(&located, write, hosts, last).await
     }
 
     /// Builds the error for a delete without a context on a fallback. `last` is the last owner's error, if any.

@@ -132,7 +132,7 @@ pub(super) async fn forward_to_healthy_owner(
     let up = coordinator.inner.peers.up();
     hosts.retain(|host| up.rank(*host) == Rank::Healthy);
     let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
-    let wrote = coordinator.forward_write_to(located, write, &hosts, no_host).await;
+    let wrote = coordinator.forward_write_to(located, write, hosts, no_host).await;
     let was_refused = |error: &Error| {
         error.outcome == Outcome::NotApplied
             && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))

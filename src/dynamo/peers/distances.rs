@@ -31,6 +31,10 @@ impl DistanceTracker {
         }
     }
 
+    pub(super) fn shortest_round_trip(&self, store: StoreId) -> Option<Duration> {
+        self.round_trips.lock().shortest(store)
+    }
+
     pub(super) fn forget(&self, store: StoreId) {
         let mut round_trips = self.round_trips.lock();
         round_trips.forget(store);

@@ -14,8 +14,8 @@ use crate::protocol::types::StoreId;
 
 /// Time without any reply after which a peer counts as silent, beyond two round trips.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(50);
-/// A node pings before a write only if the write's timeout is at least this many round trips.
-const MIN_ROUND_TRIPS: u32 = 1000;
+/// A ping may delay a write by this round trip, or by a thousandth of its timeout.
+const CHEAP_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Ping {}
@@ -46,27 +46,34 @@ impl Silence<'_> {
         waited >= self.limit(peer) && !self.has_just_replied(peer) && peer != self.0.hello().store
     }
 
-    /// Waits until `peer`, which has just been sent a request, is silent.
+    /// Waits until `peer`, which has just been sent a request, is silent and misses a ping. The request itself may be
+    /// waiting for a lock or for other replicas.
     pub(crate) async fn until_silent(self, peer: StoreId) {
         loop {
             self.0.inner.env.clock.sleep(self.limit(peer)).await;
-            if !self.has_just_replied(peer) {
+            if !self.has_just_replied(peer) && !self.answers_ping(peer, self.limit(peer)).await {
                 return;
             }
         }
     }
 
-    /// Waits until the rank of `peer` is `rank` or worse.
-    pub(crate) async fn until_ranked(self, peer: StoreId, rank: Rank) {
+    async fn answers_ping(self, peer: StoreId, timeout: Duration) -> bool {
+        // An older release refuses the ping, which is an answer too.
+        let _ = self.0.send(peer, &Ping {}, timeout).await;
+        self.has_just_replied(peer)
+    }
+
+    pub(crate) async fn until_down(self, peer: StoreId) {
         let mut changes = self.0.watch();
-        while self.0.up().rank(peer) < rank && changes.changed().await.is_ok() {}
+        while self.0.up().is_up(peer) && changes.changed().await.is_ok() {}
     }
 
     /// Moves the first healthy owner that is answering to the front. A write that has been sent to a silent owner cannot
     /// be taken back, so an owner that has not just replied gets a ping first.
     pub(crate) async fn prefer_responsive(self, owners: &mut [StoreId], timeout: Duration) {
         let [first, _, ..] = *owners else { return };
-        let is_near = || self.0.round_trip(first).is_some_and(|time| time * MIN_ROUND_TRIPS <= timeout);
+        let is_cheap = |round_trip| round_trip <= CHEAP_ROUND_TRIP.max(timeout / 1000);
+        let is_near = || self.0.inner.distances.shortest_round_trip(first).is_some_and(is_cheap);
         if self.is_responsive(first) || !is_near() {
             return;
         }
@@ -91,11 +98,7 @@ impl Silence<'_> {
             if self.is_responsive(owner) {
                 return Some(index);
             }
-            pings.push(async move {
-                // An older release refuses the ping, which is an answer too.
-                let _ = self.0.send(owner, &Ping {}, timeout).await;
-                self.has_just_replied(owner).then_some(index)
-            });
+            pings.push(async move { self.answers_ping(owner, timeout).await.then_some(index) });
             if let Ok(Some(Some(answered))) = self.0.inner.env.timeout(self.limit(owner), pings.next()).await {
                 return Some(answered);
             }

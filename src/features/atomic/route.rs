@@ -16,7 +16,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::replies::can_retry_elsewhere;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::withdrawal::{self, is_withdrawn};
-use crate::dynamo::peers::{Caller, ExtensionError, Rank, Silence};
+use crate::dynamo::peers::{Caller, ExtensionError, Silence};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, rare_paths};
 use crate::platform::transport::CallError;
@@ -104,17 +104,24 @@ impl Proposer {
                 break;
             }
             self.check_not_stale(plan)?;
-            // These can be tried elsewhere at any time, so a proposer gets half of the timeout, while it is up.
+            // These can be tried elsewhere at any time, so a proposer gets half of the timeout, while it answers.
             let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = if proposer == self.inner.me {
                 self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await
             } else {
+                let is_lost = async {
+                    if plan.operation.is_read() {
+                        silence.until_silent(proposer).await
+                    } else {
+                        silence.until_down(proposer).await
+                    }
+                };
                 tokio::select! {
                     biased;
                     result = self.forward_operation(proposer, located, plan, min_ballot, deadline) => result,
-                    () = silence.until_ranked(proposer, Rank::Down), if has_next => {
+                    () = is_lost, if has_next => {
                         Err(unanswered_error(located, proposer, &CallError::TimedOut))
                     }
                 }

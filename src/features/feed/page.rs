@@ -15,6 +15,7 @@ use super::waiters::Head;
 use crate::datatypes::atomic::{Action, Operation, Version};
 use crate::dynamo::coordinator::ListMode;
 use crate::dynamo::coordinator::ListPlan;
+use crate::dynamo::peers::{SILENT_AFTER, Silence};
 use crate::features::atomic::AtomicPlan;
 use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
@@ -215,18 +216,21 @@ impl PageBuilder<'_> {
         };
         let mut reads: FuturesUnordered<_> = self.placement.members().map(read).collect();
         let mut pages = BTreeMap::new();
-        let mut check_at = env.clock.now() + FAILOVER_TIME;
+        let began = env.clock.now();
         loop {
-            match env.timeout(check_at.since(env.clock.now()), reads.next()).await {
+            match env.timeout(2 * SILENT_AFTER, reads.next()).await {
                 Ok(Some((store, page))) => drop(pages.insert(store, page)),
                 Ok(None) => break,
                 Err(_) => {
                     let is_read = |store| pages.get(&store).is_some_and(|page| page.status() == LogStatus::Read);
                     let may_reply = |store| !pages.contains_key(&store) && peers.up().is_up(store);
-                    if self.placement.has_majority(is_read) || !self.placement.members().any(may_reply) {
+                    let waited = env.clock.now().since(began);
+                    let is_expected =
+                        |store| may_reply(store) && waited < FAILOVER_TIME && !Silence(peers).is_silent(store, waited);
+                    let has_enough = self.placement.has_majority(is_read) && !self.placement.members().any(is_expected);
+                    if has_enough || waited >= FAILOVER_TIME && !self.placement.members().any(may_reply) {
                         break;
                     }
-                    check_at = env.clock.now() + FAILOVER_TIME;
                 }
             }
         }

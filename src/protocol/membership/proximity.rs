@@ -115,6 +115,10 @@ impl RoundTrips {
         self.0.get(&store)?.recent.back().copied()
     }
 
+    pub(crate) fn shortest(&self, store: StoreId) -> Option<Duration> {
+        self.0.get(&store)?.recent.iter().copied().min()
+    }
+
     pub(crate) fn distances(&self) -> Distances {
         let mut links: Vec<_> = self.0.iter().collect();
         links.sort_by_key(|(_, link)| link.estimate);

@@ -54,5 +54,8 @@ fn join_slows_down_with_the_flushes_and_speeds_up_without_clients() {
     let busy = copy_time(true, 20 * MS);
     let slowed = copy_time(true, MS);
     // The limit on a rest keeps the last ratio near two.
-    assert!(2 * idle < busy && 3 * busy < 2 * slowed, "idle: {idle} µs, busy: {busy} µs, with slowed flushes: {slowed} µs");
+    assert!(
+        2 * idle < busy && 3 * busy < 2 * slowed,
+        "idle: {idle} µs, busy: {busy} µs, with slowed flushes: {slowed} µs"
+    );
 }

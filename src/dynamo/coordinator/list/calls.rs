@@ -10,7 +10,7 @@ use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
-use crate::dynamo::peers::{ExtensionError, Rank, SILENT_AFTER, Silence};
+use crate::dynamo::peers::{ExtensionError, SILENT_AFTER, Silence};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
@@ -121,7 +121,7 @@ impl ListCall {
             tokio::select! {
                 biased;
                 listed = self.list_at_peer(store, list, budget) => listed?,
-                () = Silence(&inner.peers).until_ranked(store, Rank::Down), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
+                () = Silence(&inner.peers).until_down(store), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
             }
         };
         let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
