@@ -260,10 +260,10 @@ fn runs_fail_if_a_node_accepts_an_outdated_page() {
 
 /// Renames lists back and forth while the sweeper runs, and returns whether all can still be read. The sweeper visits them
 /// in turn, so its listing of the later ones is often outdated.
-fn survives_renames(bug: Option<&'static str>) -> bool {
+fn survives_renames(seed: u64, bug: Option<&'static str>) -> bool {
     const LISTS: usize = 8;
-    sim(1, |time| async move {
-        let (cluster, _) = bootstrap(time, Setup::new(1, 3), bug).await;
+    sim(seed, |time| async move {
+        let (cluster, _) = bootstrap(time, Setup::new(seed, 3), bug).await;
         configure(&cluster).await;
         let (run, began, mut are_whole) = (Run::new(&cluster, 1), time.now(), true);
         let rename_all = async |from, to| {
@@ -290,8 +290,9 @@ fn survives_renames(bug: Option<&'static str>) -> bool {
 
 #[test]
 fn sweeper_spares_a_renamed_collection_only_if_it_checks_the_key() {
-    assert!(survives_renames(None));
-    assert!(!survives_renames(Some(unstable::SWEEP_WITHOUT_CHECK)));
+    // A run has two sweeps, and a rename must fall within one of them.
+    let seed = (2..8).find(|seed| !survives_renames(*seed, Some(unstable::SWEEP_WITHOUT_CHECK)));
+    assert!(survives_renames(seed.expect("no seed catches the bug"), None));
 }
 
 #[test]

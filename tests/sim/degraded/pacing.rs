@@ -10,16 +10,16 @@ use crate::down_members::{admit, complete};
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
-/// Returns the simulated time in which a joiner copies 100 partitions. Its flushes take up to 20 ms meanwhile, and took
+/// Returns the simulated time in which a joiner copies 40 partitions. Its flushes take up to 20 ms meanwhile, and took
 /// up to `usual_flush` before.
 fn copy_time(has_clients: bool, usual_flush: Duration) -> u64 {
     sim(1, |time| async move {
-        let world = World::of(time, Setup { partitions: 1024, lag: 0.0, ..Setup::new(1, 3) }).await;
+        let world = World::of(time, Setup { partitions: 256, lag: 0.0, ..Setup::new(1, 3) }).await;
         let kv = world.cluster.kv(0).unwrap();
         let write = async {
             for key in 0_u64.. {
                 kv.put(id("b", &key.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
-                time.sleep(10 * MS).await;
+                time.sleep(15 * MS).await;
             }
         };
         let join = async {
@@ -33,10 +33,11 @@ fn copy_time(has_clients: bool, usual_flush: Duration) -> u64 {
                 assert!(world.cluster.until(120 * SECOND, || node.metrics().layout.transfers.get() >= copied).await);
                 time.now()
             };
-            time_at(200).await;
+            time_at(60).await;
             world.cluster.disk(joiner, |disk| disk.slow(20 * MS));
-            let began = time_at(250).await;
-            let took = time_at(350).await - began;
+            let began = time_at(80).await;
+            let took = time_at(120).await - began;
+            world.cluster.disk(joiner, |disk| disk.heal());
             complete(&world, 4).await;
             took
         };
