@@ -44,7 +44,9 @@ async fn commands_say_where_a_bucket_is_stored() {
     let eu = &servers[0];
     let said = run(eu, "bucket set towns regions.us=0");
     assert!(said.contains("no write reaches us from now on\n") && said.contains("1 (eu=1 us=0)"), "{said}");
-    assert!(!run(&servers[1], "put towns oslo 709000 --blind --explain").contains(" us "));
+    let explained = run(&servers[1], "put towns oslo 709000 --blind --explain");
+    let owners = explained.lines().filter(|line| line.contains(" owner "));
+    assert_eq!(Vec::from_iter(owners.filter_map(|line| line.split_whitespace().nth(1))), ["eu"], "{explained}");
 
     run(eu, "bucket set orders r=local_quorum w=local_quorum");
     let listed = run(eu, "bucket list");

@@ -177,7 +177,8 @@ fn point_is_chosen_by_its_later_time() {
     sim(1, |time| async move {
         let (scene, mut follower) = Scene::new(time, setup(3, None)).await;
         scene.follow(&mut follower, 2, 3).await;
-        scene.world.delay(2, 0, SECOND / 4);
+        // A page would not wait for one slow member.
+        (0..2).for_each(|member| scene.world.delay(2, member, SECOND / 4));
         let write = async {
             time.sleep(INTERVAL + SECOND / 10).await;
             let before = now(time);
