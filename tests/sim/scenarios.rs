@@ -343,12 +343,11 @@ fn full_disk_accepts_only_deletes_until_space_is_freed() {
             ["v"],
             "the full node must accept read repair to complete the quorum"
         );
+        // Otherwise n0 would report the stopped process as up.
+        await_member_down(&cluster, 0).await;
         cluster.start(2).await.unwrap();
-        assert!(
-            cluster
-                .until(10 * SECOND, || cluster.node(0).unwrap().status().members.iter().all(|m| m.state == "up"))
-                .await
-        );
+        let sees_all = |node| cluster.node(node).unwrap().status().members.iter().all(|member| member.state == "up");
+        assert!(cluster.until(10 * SECOND, || (0..3).all(sees_all)).await);
         assert_eq!(values(&get(&cluster, 0, "new", 2).await.unwrap()), ["v"]);
         delete(0, "k").await.unwrap();
         assert!(get(&cluster, 1, "k", 3).await.unwrap().siblings.is_empty());
