@@ -80,7 +80,7 @@ async fn rolling_restarts(size: usize, stop: impl Fn(&mut Server, usize)) {
         stop(server, restart);
         load.check_more_requests().await;
         server.start();
-        assert_eq!(server.wait_until_ready().await, "ok\n");
+        server.wait_until_safe().await;
     }
     load.check_more_requests().await;
     load.stop.store(true, Ordering::Relaxed);

@@ -279,7 +279,7 @@ async fn upgrade_from(release: Release) {
         check_buckets(&servers, format!("n{} stopped", index + 1)).await;
         servers[index].binary = env!("CARGO_BIN_EXE_quorate").into();
         servers[index].start();
-        assert_eq!(servers[index].wait_until_ready().await, "ok\n");
+        servers[index].wait_until_safe().await;
         for server in &servers {
             let status = server.client().status().await.unwrap();
             assert!(status.members.iter().all(|member| member.state == "up"), "ready too early: {status:?}");

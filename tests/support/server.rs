@@ -253,6 +253,20 @@ impl Server {
         panic!("{}: timed out waiting for readiness: {last:?}\n{}", self.directory.display(), self.log());
     }
 
+    /// Waits until the next node may be stopped. Once this one is ready, it may only list degraded members, which a stall
+    /// of the machine's disk can cause at any time.
+    pub(crate) async fn wait_until_safe(&self) {
+        super::wait::until("no member is degraded", async || {
+            let body = self.wait_until_ready().await;
+            assert!(
+                body.lines().all(|line| line == "ok" || line.contains(" is degraded: ")),
+                "ready too early: {body}"
+            );
+            body == "ok\n"
+        })
+        .await;
+    }
+
     /// Waits until the node is serving and sees exactly `members` nodes up.
     pub(crate) async fn wait_until_up(&self, members: usize) {
         let up = |status: &Status| status.members.iter().filter(|member| member.state == "up").count();
