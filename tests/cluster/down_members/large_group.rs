@@ -75,6 +75,9 @@ async fn large_group_is_served_repaired_and_moved_in_little_memory() {
     cluster.candidate("n4", "c").start();
     cluster.commit("--add n4 --leave n3").await;
     cluster.wait_for_owners(&["n1", "n2", "n4"]).await;
+    // One more layout removes n3. If the copy has degraded n4's disk, n4 refuses clients until it has stored that layout.
+    cluster.get("n4").wait_for("n3 is removed", |status| status.members.iter().all(|it| it.name != "n3")).await;
+    cluster.get("n4").wait_until_ready().await;
     assert_eq!(count(cluster.get("n4")).await, keys);
     assert_newest(cluster.get("n4"), keys).await;
     ["n1", "n2", "n4"].into_iter().for_each(|name| assert_within_memory(cluster.get(name)));
