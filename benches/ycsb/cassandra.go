@@ -48,7 +48,9 @@ func connect(nodes ...string) (*gocql.Session, error) {
 	return config.CreateSession()
 }
 
+// prepare creates the schema once every node serves, because a node that is still starting may never receive it.
 func (nodes cassandra) prepare() error {
+	var sessions []*gocql.Session
 	for _, node := range nodes {
 		session, err := connect(node)
 		if err != nil {
@@ -62,8 +64,11 @@ func (nodes cassandra) prepare() error {
 		if peers != len(nodes)-1 {
 			return fmt.Errorf("%s knows %d other nodes", node, peers)
 		}
+		sessions = append(sessions, session)
+	}
+	for index, session := range sessions {
 		statements := []string{`INSERT INTO bench.usertable (ycsb_key, field0) VALUES ('ready', 'yes')`}
-		if node == nodes[0] {
+		if index == 0 {
 			statements = append(schema, statements...)
 		}
 		for _, statement := range statements {
