@@ -182,6 +182,29 @@ fn read_hedges_around_a_stopped_node_and_a_cut_link_at_once() {
 }
 
 #[test]
+fn request_that_waits_for_a_node_survives_its_crash_if_another_has_returned() {
+    for mode in ["lww", "linearizable"] {
+        for request in [Request::Put, Request::IdempotentPut, Request::Get, Request::Range] {
+            sim(1, |time| async move {
+                let world = world_with_key(time, Setup::new(1, 3), mode).await;
+                let owners = world.owners(&world::id("b", KEY));
+                world.kill(owners[1]);
+                time.sleep(SOON).await;
+                world.cluster.pause(owners[2]);
+                let rolling_restart = async {
+                    time.sleep(SOON).await;
+                    world.cluster.start(owners[1]).await.unwrap();
+                    time.sleep(4 * SOON).await;
+                    world.kill(owners[2]);
+                };
+                let (took, ()) = tokio::join!(biased; timed(&world, owners[0], request), rolling_restart);
+                assert!(took.as_ref().is_ok_and(|took| *took > SOON), "{request:?} in {mode}: {took:?}");
+            });
+        }
+    }
+}
+
+#[test]
 fn hedges_stay_within_the_budget_when_every_replica_is_slow() {
     for request in [Request::Get, Request::Range] {
         sim(1, |time| async move {

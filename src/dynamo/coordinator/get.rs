@@ -1,4 +1,4 @@
-//! Coordinated reads: routes a read, and repeats it after a layout change or a GC seal.
+//! Coordinated reads: routes a read, and repeats it after a layout change, a restart or a GC seal.
 //!
 //! An owner begins with a [`FirstRound`], which returns the result if the first R replicas agree. Otherwise a
 //! [`ReadAttempt`] continues with the same replies, calls and timer.
@@ -19,6 +19,7 @@ use self::layout_retry::LayoutRetry;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
+use super::restart_retry::RestartRetry;
 use super::state::{Coordinator, time_left};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
@@ -48,6 +49,7 @@ impl Coordinator {
         let permit = self.acquire_permit(&self.inner.reads, options.timeout / 4 * 3).await?;
         let mut floor_attempts = 0;
         let mut layout_retry = LayoutRetry::new(self);
+        let mut restart_retry = RestartRetry::new(began, deadline);
         loop {
             let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
             // Reject an invalid consistency level before forwarding: every node would reject it.
@@ -78,7 +80,7 @@ impl Coordinator {
             if Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
                 continue;
             }
-            if !layout_retry.wait(self, &error, deadline).await {
+            if !restart_retry.is_due(self, &error) && !layout_retry.wait(self, &error, deadline).await {
                 return permit.finish(Err(error));
             }
         }

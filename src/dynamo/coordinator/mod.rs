@@ -40,6 +40,7 @@ mod relay;
 pub(super) mod relay_buffer;
 pub(crate) mod replies;
 pub(crate) mod required_owners;
+mod restart_retry;
 mod route;
 mod sloppy;
 mod staleness;

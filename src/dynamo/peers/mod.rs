@@ -193,6 +193,11 @@ impl UpSet {
         self.peers.get(&store).is_some_and(|peer| peer.up)
     }
 
+    /// Returns the members that were marked up after `time`, and are still up.
+    pub(crate) fn returned_after(&self, time: Mono) -> impl Iterator<Item = StoreId> + '_ {
+        self.peers.iter().filter(move |(_, peer)| peer.up && peer.since > time).map(|(store, _)| *store)
+    }
+
     /// Returns whether the member is up and can coordinate writes.
     #[must_use]
     pub fn can_coordinate_writes(&self, store: StoreId) -> bool {

@@ -262,6 +262,22 @@ impl PutCore {
         self.decide(now, None)
     }
 
+    /// Waits again for an owner that has failed. Returns whether the caller must send it the write again.
+    pub(crate) fn retry(&mut self, now: Mono, owner: StoreId) -> bool {
+        if self.decided || self.has_fallback(owner) {
+            return false;
+        }
+        let Some((_, state @ AckState::Failed(_))) = self.owners.iter_mut().find(|(id, _)| *id == owner) else {
+            return false;
+        };
+        *state = AckState::Sent;
+        self.tally.forget_failure(owner);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.sent(now, owner, false);
+        }
+        true
+    }
+
     /// Switches an undecided write to new live layouts and their `fallbacks`.
     ///
     /// Existing acks stay valid only for the layouts that they named. An owner that lacks an ack for any layout is sent

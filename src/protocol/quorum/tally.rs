@@ -41,7 +41,7 @@ pub enum QuorumVerdict {
     Hopeless,
 }
 
-/// A member's response. A state can be replaced only by a later variant.
+/// A member's response. Another response can replace it only by a later variant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Vote {
     Waiting,
@@ -109,6 +109,16 @@ impl Tally {
     /// Records that `member` failed, refused or timed out. Earlier acks remain valid.
     pub fn failed(&mut self, member: StoreId) {
         self.raise(member, Vote::Failed, |_| true);
+    }
+
+    /// Waits again for a member that has failed.
+    pub(super) fn forget_failure(&mut self, member: StoreId) {
+        let members = self.requirement.groups().iter().flat_map(|group| &group.members);
+        for (id, vote) in members.zip(&mut self.votes) {
+            if *id == member && *vote == Vote::Failed {
+                *vote = Vote::Waiting;
+            }
+        }
     }
 
     fn raise(&mut self, member: StoreId, vote: Vote, counts_in: impl Fn(u64) -> bool) {

@@ -14,6 +14,7 @@ use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
+use crate::dynamo::coordinator::restart_retry::RestartRetry;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::dynamo::peers::SILENT_AFTER;
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
@@ -78,7 +79,9 @@ impl<'a> GroupRead<'a> {
         plan: &'a ListPlan,
         range: &'a ListRange,
     ) -> Result<Option<GroupPage>, Error> {
-        let deadline = coordinator.inner.env.clock.now() + plan.timeout;
+        let began = coordinator.inner.env.clock.now();
+        let deadline = began + plan.timeout;
+        let mut restart_retry = RestartRetry::new(began, deadline);
         let mut limit = CallLimit::Failover;
         loop {
             let Some(mut read) = Self::begin(coordinator, plan, range, deadline, limit)? else { return Ok(None) };
@@ -92,6 +95,7 @@ impl<'a> GroupRead<'a> {
                 continue;
             }
             if !coordinator.can_retry_in_new_layout(&read.located.snapshot, deadline)
+                && !restart_retry.is_due(coordinator, &error)
                 && !coordinator.wait_for_join_retry(&error, deadline).await
             {
                 return Err(error);

@@ -270,6 +270,7 @@ impl Coordinator {
             idempotency_claim,
             explain_from: None,
             layout_retries: Vec::new(),
+            resent: Vec::new(),
             differing: Vec::new(),
         };
         let replication = Box::pin(async move {

@@ -305,7 +305,16 @@ impl WriteTask {
                 }
                 decided.into_iter().collect()
             }
-            Event::Failed { from, why } => core.on_failed(now, from, why).into_iter().collect(),
+            Event::Failed { from, why } => {
+                // A write that waits for a slow flush can span two steps of a rolling restart (I-READY).
+                for owner in self.coordinator.inner.peers.up().returned_after(self.began) {
+                    if !self.resent.contains(&owner) && core.retry(now, owner) {
+                        self.resent.push(owner);
+                        pending.push(self.send(owner, &[], core, coordinated));
+                    }
+                }
+                core.on_failed(now, from, why).into_iter().collect()
+            }
             Event::FallbackAcked { from, layouts, flushed } => {
                 self.coordinator.inner.metrics.quorum.stand_ins.inc();
                 let mut decided = core.on_hinted(now, from, &layouts, flushed);

@@ -74,6 +74,8 @@ pub(super) struct WriteTask {
     pub(super) explain_from: Option<Mono>,
     /// Number of layout mismatches per owner that did not lead to a newer layout.
     pub(super) layout_retries: Vec<(StoreId, u32)>,
+    /// The owners that were sent the write again because they had returned.
+    pub(super) resent: Vec<StoreId>,
     /// The owners whose acks showed siblings that a blind delete or overwrite had not seen, or an expiry that conflicts
     /// with that of an update.
     pub(super) differing: Vec<StoreId>,
