@@ -49,6 +49,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
 /// The size of a page on a busy cluster. Clients' writes wait while a storage thread reads or merges one.
 const SMALL_PAGE: u32 = 256 << 10;
+/// A page below this size earns only a part of the rest, because its time is mostly the round trip.
+const FULL_REST_BYTES: u32 = 16 << 10;
 const MAX_CONCURRENT_TRANSFERS: usize = 4;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 /// Maximum interval between rounds while transfers remain.
@@ -362,7 +364,8 @@ impl Transfers {
             let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
             let next = self.apply_page(&mut loader, partition, source, layout, after.is_empty(), page).await;
             drop(guard);
-            let worked = env.clock.now().since(began);
+            let weight = (bytes + scanned_bytes).min(FULL_REST_BYTES.into()) as u32;
+            let worked = env.clock.now().since(began) * weight / FULL_REST_BYTES;
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
             // failed ones, and for inventory objects, which both sides read.
             let pace = self.inner.rate.pace(bytes + scanned_bytes);

@@ -10,12 +10,20 @@ use crate::down_members::{admit, complete};
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
+/// Enough values of 16 KiB that nearly every partition has one.
+const VALUES: u32 = 1000;
+
 /// Returns the simulated time in which a joiner copies 40 partitions. Its flushes take up to 20 ms meanwhile, and took
 /// up to `usual_flush` before.
-fn copy_time(has_clients: bool, usual_flush: Duration) -> u64 {
+fn copy_time(values: u32, has_clients: bool, usual_flush: Duration) -> u64 {
     sim(1, |time| async move {
         let world = World::of(time, Setup { partitions: 256, lag: 0.0, ..Setup::new(1, 3) }).await;
         let kv = world.cluster.kv(0).unwrap();
+        for key in 0..values {
+            kv.put(id("large", &key.to_string()), vec![0; 16 << 10].into(), WriteOptions::default()).await.unwrap();
+        }
+        // Until then, those writes make the cluster count as busy.
+        time.sleep(10 * SECOND).await;
         let write = async {
             for key in 0_u64.. {
                 kv.put(id("b", &key.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
@@ -51,12 +59,19 @@ fn copy_time(has_clients: bool, usual_flush: Duration) -> u64 {
 
 #[test]
 fn join_slows_down_with_the_flushes_and_speeds_up_without_clients() {
-    let idle = copy_time(false, MS);
-    let busy = copy_time(true, 20 * MS);
-    let slowed = copy_time(true, MS);
+    let idle = copy_time(VALUES, false, MS);
+    let busy = copy_time(VALUES, true, 20 * MS);
+    let slowed = copy_time(VALUES, true, MS);
     // The limit on a rest keeps the last ratio near two.
     assert!(
         2 * idle < busy && 3 * busy < 2 * slowed,
         "idle: {idle} µs, busy: {busy} µs, with slowed flushes: {slowed} µs"
     );
+}
+
+#[test]
+fn join_hardly_rests_after_nearly_empty_partitions() {
+    let idle = copy_time(0, false, MS);
+    let busy = copy_time(0, true, 20 * MS);
+    assert!(busy < 2 * idle, "idle: {idle} µs, busy: {busy} µs");
 }
