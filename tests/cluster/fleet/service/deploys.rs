@@ -111,5 +111,6 @@ async fn service_loses_no_write_to_deploys_scaling_and_a_kill() {
     for failure in &failures {
         println!("during {:?}: {}", failure.phases, failure.error.trim_end());
     }
-    assert!(failures.iter().all(|failure| failure.phases.contains(&KILL)), "requests may fail only around the kill");
+    let unexpected = failures.iter().find(|failure| !failure.phases.contains(&KILL));
+    assert!(unexpected.is_none(), "requests may fail only around the kill: {unexpected:?}");
 }
