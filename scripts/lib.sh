@@ -232,18 +232,25 @@ rocksdb_links() (
     "$scratch/check"
 )
 
-# Installs conda-forge's RocksDB $1 in the directory $2, unless it is there already.
-install_rocksdb() {
+# Installs packages from conda-forge in the directory $1.
+conda_install() {
   local conda
-  if compgen -G "$2/lib/librocksdb*$1*" >/dev/null; then return; fi
   for conda in micromamba mamba conda; do
     have "$conda" || continue
-    say "installing RocksDB $1 from conda-forge with $conda"
-    "$conda" create --yes --quiet --prefix "$2" --override-channels --channel conda-forge "rocksdb==$1" >&2 && return
-    say "note: $conda could not install RocksDB $1"
+    say "installing ${*:2} from conda-forge with $conda"
+    "$conda" create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "${@:2}" >&2 && return
+    say "note: $conda could not install ${*:2}"
   done
   return 1
 }
+
+# Installs packages from conda-forge in $TOOLS/$1, unless they are there already.
+need_from_conda() {
+  [ -d "$TOOLS/$1/bin" ] || conda_install "$TOOLS/$1" "${@:2}" || die "${*:2} needs a working micromamba, mamba or conda"
+}
+
+# Installs conda-forge's RocksDB $1 in the directory $2, unless it is there already.
+install_rocksdb() { compgen -G "$2/lib/librocksdb*$1*" >/dev/null || conda_install "$2" "rocksdb==$1"; }
 
 # Links conda-forge's RocksDB, or fails if it is unavailable or does not work. That build gets its own target directory,
 # because a change of ROCKSDB_LIB_DIR would make cargo discard a compiled RocksDB.

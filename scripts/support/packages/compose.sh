@@ -1,0 +1,116 @@
+# shellcheck shell=bash disable=SC2034
+# The Compose files under podman in a virtual machine, as their headers describe them.
+
+SERVICES=(alpha beta gamma)
+declare -A PUBLISHED_PORTS=([alpha]=7400 [beta]=7410 [gamma]=7420)
+
+section_compose() {
+  need_image
+  need_package
+  need_extended_image podman
+  [ -e "$STORE/prometheus.tar" ] || build_prometheus_image
+  isolate test_compose
+}
+
+install_podman() {
+  install_into "$1" aardvark-dns crun curl iptables netavark podman python3-dotenv python3-yaml redis-tools sudo
+  # Debian's version has no profiles.
+  need_packages python3-pip
+  python3 -m pip install --quiet --no-deps --target "$1/usr/lib/python3/dist-packages" podman-compose==1.6.0
+  printf '%s\n' '[storage]' 'driver = "overlay"' 'runroot = "/run/containers/storage"' \
+    'graphroot = "/var/lib/containers/storage"' >"$1/etc/containers/storage.conf"
+  install /dev/stdin "$1/usr/local/bin/docker" <<'END'
+#!/bin/bash -e
+# Stands for `docker compose`. `up --build` uses the image that is already built, and returns when the nodes are healthy.
+if [ "${*: -2}" != 'up --build' ]; then exec python3 -m podman_compose "${@:2}"; fi
+docker "${@:1:$#-1}" --no-build --detach
+timeout 600 sh -c 'until [ "$(podman ps --quiet --filter health=healthy | wc -l)" = 3 ]; do sleep 5; done'
+END
+}
+
+# Debian's Prometheus, with the name, user and paths of the official image.
+build_prometheus_image() {
+  need_base_images
+  need_unpacked prometheus prometheus "to scrape the nodes"
+  install -D "$(command -v prometheus)" "$STORE/prometheus/prometheus"
+  build_image prometheus "docker.io/$(grep -o 'prom/prometheus:.*' config/compose.yaml)" --file - "$STORE/prometheus" <<'END'
+FROM localhost/debian
+COPY prometheus /usr/local/bin/
+RUN install -d -o nobody /prometheus
+USER nobody
+CMD ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
+END
+}
+
+start_podman() {
+  local port tunnels=()
+  step "booting a machine and loading the images"
+  create_machines podman alpha
+  power_on alpha -smp 2 -drive "$(image_drive quorate)" -drive "$(image_drive prometheus)"
+  install_package alpha "$PACKAGE"
+  ssh alpha 'podman load --quiet </dev/vdb && podman load --quiet </dev/vdc'
+  podman tag "$(image_name)" quorate:local
+  # There is no image of Grafana here.
+  sed -i '/^  grafana:/,/^$/d' config/compose.yaml
+  tar -c config | ssh alpha tar -x
+  # The ports are published only on the machine's loopback address.
+  for port in 74{0,1,2}{0,1} 9090; do tunnels+=(-L "$port:127.0.0.1:$port"); done
+  ssh -f -N "${tunnels[@]}" alpha
+}
+
+docker() { run_on alpha <<<"docker ${*@Q}"; }
+podman() { run_on alpha <<<"podman ${*@Q}"; }
+
+wait_until_healthy() {
+  local port
+  for port in "${PUBLISHED_PORTS[@]}"; do wait_until is_safe "http://127.0.0.1:$((port + 1))"; done
+}
+
+survive_container_faults() {
+  local name
+  for name in "${SERVICES[@]}"; do start_writer "$name" "$(bucket_url "http://127.0.0.1:${PUBLISHED_PORTS[$name]}")"; done
+  wait_for_writes "${SERVICES[@]}"
+
+  step "disconnecting gamma, and connecting it at a new address"
+  podman network disconnect quorate_default quorate_gamma_1
+  wait_until prints 'gamma is down' request "http://127.0.0.1:7401/readyz"
+  wait_for_writes alpha beta
+  podman network connect --alias gamma quorate_default quorate_gamma_1
+  wait_until_healthy
+
+  for name in "${SERVICES[@]}"; do
+    step "restarting $name"
+    docker compose -f config/compose.yaml stop "$name"
+    prints '^0$' podman wait "quorate_${name}_1"
+    docker compose -f config/compose.yaml start "$name"
+    wait_until_healthy
+  done
+
+  step "killing all nodes, and creating new containers on their volumes"
+  podman kill quorate_{alpha,beta,gamma}_1
+  docker compose -f config/compose.yaml down
+  docker compose -f config/compose.yaml up --build
+  wait_for_writes "${SERVICES[@]}"
+  stop_writers
+  for name in "${SERVICES[@]}"; do verify_writes "$name"; done
+}
+
+test_compose() {
+  start_podman
+  documented config/compose.yaml /dev/urandom | run_on alpha
+  survive_container_faults
+  prints '^hello$' request http://127.0.0.1:7410/v1/kv/greetings/world
+  prints '^hello$' ssh alpha redis-cli -p 7423 GET greeting
+  step "starting Prometheus"
+  documented config/compose.yaml '--profile metrics' | run_on alpha
+  wait_until prints ',"3"\]' request 'http://127.0.0.1:9090/api/v1/query?query=count(quorate_build_info)'
+  prints QuorateBackupTooOld request http://127.0.0.1:9090/api/v1/rules
+  step "starting the nodes again with TLS"
+  docker compose -f config/compose.yaml --profile metrics down
+  documented config/compose.tls.yaml 'cert ca' | run_on alpha
+  ssh alpha cat config/certs/ca.crt >ca.crt
+  prints 401 request --cacert ca.crt --head https://127.0.0.1:7400/v1/kv/greetings/world
+  CREDENTIALS=(--cacert ca.crt --oauth2-bearer "$(ssh alpha cat config/certs/app.token)")
+  sed -i s/http:/https:/ beta.writes
+  verify_writes beta
+}

@@ -1,0 +1,132 @@
+# shellcheck shell=bash disable=SC2034
+# The manifests in packaging/, as their headers and the guides describe them. A client uses the Service throughout.
+
+section_kubernetes() {
+  need_image
+  need_binary
+  need_kubernetes
+  need_s3
+  isolate test_stateful_set
+}
+
+section_fleet() {
+  need_kubernetes
+  build_fleet_image
+  isolate test_fleet
+}
+
+# The example is compiled as for scripts/test.
+build_fleet_image() (
+  need_base_images
+  prepare tests
+  use_test_build
+  cargo build --release --features unstable --example regional_tier
+  install -D "$CARGO_TARGET_DIR/release/examples/regional_tier" "$STORE/fleet/regional_tier"
+  archive_libraries "$STORE/fleet/regional_tier" | tar -x -C "$STORE/fleet" --transform 's|.*/||'
+  build_image fleet docker.io/library/regional-tier:latest --file - "$STORE/fleet" <<'END'
+FROM localhost/debian
+COPY . /usr/local/bin/
+ENV LD_LIBRARY_PATH=/usr/local/bin
+END
+)
+
+admin_in_pod() { kubectl exec quorate-0 -- quorate "$@" --admin-token-file /run/secrets/quorate/admin-token; }
+
+forbids_evictions() { prints '^0$' kubectl get pdb -o 'jsonpath={..status.disruptionsAllowed}'; }
+
+lose_volume() {
+  add_volumes
+  kubectl delete pvc data-quorate-0 --wait=false
+  change kubectl delete pod quorate-0
+}
+
+shrink_stateful_set() {
+  local commit
+  commit=$(admin_in_pod layout plan --leave quorate-3 2>&1 | grep -Eo 'layout commit \w+ --version [0-9]+')
+  # shellcheck disable=SC2086
+  admin_in_pod $commit --wait
+  change kubectl scale "$WORKLOAD" --replicas 3
+  kubectl delete pvc data-quorate-3
+}
+
+start_backup_pods() {
+  start_s3 "$RUN/s3" "$GATEWAY" 9000
+  admin_in_pod bucket set orders changes=true
+  kubectl create secret generic quorate-backup --from-env-file <(backup_settings)
+  follow packaging/kubernetes-archive/deployment.yaml apply
+  kubectl apply -k packaging/kubernetes-backup
+  kubectl create job first-backup --from cronjob/quorate-backup
+  kubectl wait --for condition=Complete --timeout 5m job/first-backup
+}
+
+test_tls_overlay() {
+  local address
+  kubectl delete "$WORKLOAD" --cascade=foreground
+  change follow packaging/kubernetes-tls/kustomization.yaml 'cert ca'
+  address=$(kubectl get service quorate -o 'jsonpath={.spec.clusterIP}')
+  CREDENTIALS=(--cacert certs/ca.crt --oauth2-bearer "$(cat app.token)" --resolve "quorate.quorate.svc:7400:$address")
+  wait_until prints '^1$' request https://quorate.quorate.svc:7400/v1/kv/orders/last-write
+}
+
+test_stateful_set() {
+  WORKLOAD=statefulset/quorate
+  PODS=app.kubernetes.io/component=node
+  start_kubernetes quorate
+  add_volumes
+  use_namespace quorate
+  step "bootstrapping"
+  change follow docs/guides/packaging.md 'create namespace'
+  start_writer client "$(bucket_url http://quorate.quorate.svc.cluster.local:7400)"
+  step "starting a backup job and a follower"
+  without_failures client start_backup_pods
+  step "rolling out an update"
+  without_failures client change kubectl set env "$WORKLOAD" QUORATE_NODE__MEMORY=900MiB
+  step "draining a worker"
+  without_failures client drain_a_worker forbids_evictions
+  step "losing the first seed's volume"
+  without_failures client lose_volume
+  step "scaling to four pods and back"
+  without_failures client change kubectl scale "$WORKLOAD" --replicas 4
+  without_failures client shrink_stateful_set
+  stop_writers
+  verify_writes client
+  wait_until admin_in_pod doctor
+  step "restoring the follower's archive"
+  # shellcheck disable=SC2046
+  restore_archive kubectl exec quorate-1 -- env $(backup_settings) \
+    QUORATE_ADMIN_TOKEN_FILE=/run/secrets/quorate/admin-token quorate
+  verify_writes client restored
+  step "starting all pods again with TLS"
+  test_tls_overlay
+}
+
+# Kills one instance, which its kubelet restarts without data at the same address.
+kill_instance() {
+  ssh "$(worker_of_first_pod)" pkill -KILL --oldest --exact regional_tier
+  wait_until prints 137 kubectl get pods -o 'jsonpath={..lastState.terminated.exitCode}'
+}
+
+test_fleet() {
+  WORKLOAD=deployment/regional-tier
+  PODS=app.kubernetes.io/name=regional-tier
+  WRITE_METHOD=POST
+  start_kubernetes fleet
+  use_namespace towns
+  step "bootstrapping"
+  change follow docs/guides/fleets.md 'create namespace'
+  start_writer client http://regional-tier.towns.svc.cluster.local:8000/towns/KEY/visitors
+  step "rolling out an update"
+  without_failures client change kubectl rollout restart "$WORKLOAD"
+  step "scaling to six pods and back"
+  without_failures client change kubectl scale "$WORKLOAD" --replicas 6
+  without_failures client change kubectl scale "$WORKLOAD" --replicas 3
+  step "draining a worker"
+  without_failures client drain_a_worker change true
+  step "killing an instance"
+  change kill_instance
+  step "deleting a pod without a grace period"
+  change kubectl delete --force "$(kubectl get pods -o name | tail -n 1)"
+  wait_for_writes client
+  stop_writers
+  verify_writes client
+}
