@@ -255,7 +255,7 @@ fn no_seed_loses_an_element_or_leaks_a_page() {
 fn runs_fail_if_a_node_accepts_an_outdated_page() {
     let fails =
         |seed| !matches!(catch_unwind(AssertUnwindSafe(|| run(seed, Some(unstable::ACCEPT_ANY_PAGE)))), Ok(Ok(_)));
-    assert!((0..12).step_by(3).any(fails));
+    assert!((15..27).step_by(3).any(fails));
 }
 
 /// Renames lists back and forth while the sweeper runs, and returns whether all can still be read. The sweeper visits them

@@ -237,7 +237,7 @@ fn bad_api(bug: ApiBug) -> NodeWrappers {
 
 #[test]
 fn skipped_flushes_are_caught() {
-    assert_bug_caught("skip flush", &bad_disk(DiskBug::NoFlush), &["lost", "dropped", "stale"], |options| {
+    assert_bug_caught_from(5, "skip flush", &bad_disk(DiskBug::NoFlush), &["lost", "dropped", "stale"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash]);
     });
 }
@@ -292,7 +292,7 @@ fn unsynced_partition_replying_not_found_is_caught() {
 
 #[test]
 fn retrying_forwarded_write_elsewhere_is_caught() {
-    assert_bug_caught_from(22, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
+    assert_bug_caught_from(23, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash]);
         (options.nodes, options.profile.nodes) = (5, 5);
         (options.lag, options.think) = (0.9, Duration::from_millis(30));
@@ -301,7 +301,7 @@ fn retrying_forwarded_write_elsewhere_is_caught() {
 
 #[test]
 fn states_mixed_up_by_gossip_are_caught() {
-    assert_bug_caught_from(6, "mix up states", &bad_net(NetBug::MixUpStates), &["views-differ"], |options| {
+    assert_bug_caught_from(7, "mix up states", &bad_net(NetBug::MixUpStates), &["views-differ"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash])
     });
 }

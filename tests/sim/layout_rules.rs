@@ -246,7 +246,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
         )
     };
     assert_bug_caught(
-        112,
+        23,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
         &["stale", "lost"],

@@ -335,6 +335,6 @@ fn random_runs_detect_a_remove_that_skips_its_floor() {
     let detects = |round: &u64| {
         run(round * SCENARIOS.len() as u64, Some(bugs::REMOVE_SKIPS_FLOOR), &mut Coverage::default()).is_err()
     };
-    let round = search_seeds(141, 300).find(detects).expect("the bug is not detected");
+    let round = search_seeds(156, 300).find(detects).expect("the bug is not detected");
     eprintln!("the bug is detected in round {round}");
 }

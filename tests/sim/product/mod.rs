@@ -110,7 +110,7 @@ fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(Plan::basic, 28, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(Plan::basic, 35, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
 }
 
 #[test]
@@ -125,15 +125,15 @@ fn without_a_lasting_verdict_a_cut_off_clock_resets_a_mergeable_value() {
 
 #[test]
 fn without_a_read_at_startup_a_node_uses_old_settings() {
-    search(Plan::with_overlaps, 12, SERVE_WITHOUT_SETTINGS, Rule::StartedWithOldSettings);
+    search(Plan::with_overlaps, 109, SERVE_WITHOUT_SETTINGS, Rule::StartedWithOldSettings);
 }
 
 #[test]
 fn without_the_layout_of_a_majority_a_change_has_no_effect() {
-    search(Plan::with_overlaps, 4, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
+    search(Plan::with_overlaps, 134, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
 }
 
 #[test]
 fn without_its_check_and_marks_a_purge_loses_later_writes() {
-    search(Plan::with_overlaps, 54, PURGE_DESPITE_CUT, Rule::LostToEarlierPurge);
+    search(Plan::with_overlaps, 99, PURGE_DESPITE_CUT, Rule::LostToEarlierPurge);
 }

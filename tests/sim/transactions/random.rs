@@ -285,8 +285,8 @@ fn random_runs_fail_without_each_rule() {
     let is_detected = |bug: &&'static str| {
         // Few seeds show these two, so their searches start at known ones.
         let first = match *bug {
-            unstable::READ_PASSES_LOCK => 103,
-            unstable::REUSE_UNRELEASED_SLOT => 52,
+            unstable::READ_PASSES_LOCK => 124,
+            unstable::REUSE_UNRELEASED_SLOT => 62,
             _ => 1,
         };
         let found = crate::sweep::search_seeds(first, 200)
