@@ -24,7 +24,7 @@ install_podman() {
 # Stands for `docker compose`. `up --build` uses the image that is already built, and returns when the nodes are healthy.
 if [ "${*: -2}" != 'up --build' ]; then exec python3 -m podman_compose "${@:2}"; fi
 docker "${@:1:$#-1}" --no-build --detach
-timeout 600 sh -c 'until [ "$(podman ps --quiet --filter health=healthy | wc -l)" = 3 ]; do sleep 5; done'
+timeout 600 sh -c 'until [ "$(podman ps --quiet --filter health=healthy | wc -l)" = 3 ]; do sleep 15; done'
 END
 }
 
@@ -46,16 +46,20 @@ start_podman() {
   local port tunnels=()
   step "booting a machine and loading the images"
   create_machines podman alpha
-  power_on alpha -smp 2 -drive "$(image_drive quorate)" -drive "$(image_drive prometheus)"
+  power_on alpha -drive "$(image_drive quorate)" -drive "$(image_drive prometheus)"
   install_package alpha "$PACKAGE"
+  # Containers inherit both files. The machines' names would hide the services, and the default name servers are public.
+  run_on alpha <<<"sed -i /example.net/d /etc/hosts; echo nameserver $GATEWAY >/etc/resolv.conf"
   ssh alpha 'podman load --quiet </dev/vdb && podman load --quiet </dev/vdc'
   podman tag "$(image_name)" quorate:local
   # There is no image of Grafana here.
   sed -i '/^  grafana:/,/^$/d' config/compose.yaml
+  # An emulated podman needs several seconds to run a health check.
+  sed -i 's/interval: 5s/interval: 45s/; s/timeout: 2s/timeout: 40s/' config/compose.yaml
   tar -c config | ssh alpha tar -x
   # The ports are published only on the machine's loopback address.
   for port in 74{0,1,2}{0,1} 9090; do tunnels+=(-L "$port:127.0.0.1:$port"); done
-  ssh -f -N "${tunnels[@]}" alpha
+  ssh -O forward "${tunnels[@]}" alpha
 }
 
 docker() { run_on alpha <<<"docker ${*@Q}"; }
@@ -97,7 +101,9 @@ survive_container_faults() {
 
 test_compose() {
   start_podman
-  documented config/compose.yaml /dev/urandom | run_on alpha
+  documented config/compose.yaml /dev/urandom | grep -v doctor | run_on alpha
+  # While podman runs a health check, an emulated node can miss the timeout.
+  wait_until ssh alpha "$(documented config/compose.yaml /dev/urandom | grep doctor)"
   survive_container_faults
   prints '^hello$' request http://127.0.0.1:7410/v1/kv/greetings/world
   prints '^hello$' ssh alpha redis-cli -p 7423 GET greeting
