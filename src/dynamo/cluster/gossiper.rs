@@ -285,7 +285,8 @@ impl Gossiper {
             let own = snapshot.view().confirmations_of(snapshot.me)?.clone();
             Some(Confirmations { live_from: snapshot.chain.live_from(), ..own })
         });
-        let pages = manager.transfer_activity().own().map(|pages| pages.to_string()).unwrap_or_default();
+        let now = self.inner.env.clock.now();
+        let pages = manager.transfer_activity().own(now).map(|pages| pages.to_string()).unwrap_or_default();
         let attribute = |name, value: Option<String>| Name::new(name).ok().zip(value.map(Into::into));
         let mut values = self.local_metadata().values();
         values.extend(attribute(CONFIRMATIONS, own.as_ref().map(confirmations::to_text)));

@@ -49,6 +49,7 @@ pub(super) async fn monitor_disk(node: Arc<NodeState>) {
         let _ = node.replica.isolated_writes().delete_obsolete(&node.replica).await;
         if node.peers.own_degradation() == Some(Cause::SlowDisk) || node.disk_fault().is_some() {
             node.replica.probe_disk().await;
+            node.layout_manager.transfer_activity().count_probe(node.env.clock.now());
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::WriteOptions;
+use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::sim::cluster::Setup;
 
 use super::MS;
@@ -74,4 +75,32 @@ fn join_hardly_rests_after_nearly_empty_partitions() {
     let idle = copy_time(0, false, MS);
     let busy = copy_time(0, true, 20 * MS);
     assert!(busy < 2 * idle, "idle: {idle} µs, busy: {busy} µs");
+}
+
+/// Returns whether a join survives while its operator holds the transfers back, and the joiner's flushes take `flush`.
+fn held_join_survives(flush: Duration) -> bool {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { partitions: 256, lag: 0.0, ..Setup::new(1, 3) }).await;
+        let joiner = admit(&world).await;
+        let node = world.cluster.node(joiner).unwrap();
+        (0..3).for_each(|source| world.delay(source, joiner, 30 * MS));
+        assert!(world.cluster.until(10 * SECOND, || node.steer("transfers", WorkerCommand::Pause).is_ok()).await);
+        time.sleep(3 * SECOND).await;
+        let live_layouts = || world.cluster.node(0).unwrap().layouts().snapshot().unwrap().chain.live().to_vec();
+        let joining = live_layouts();
+        assert!(joining.len() > 1, "the join must still be running");
+        world.cluster.disk(joiner, |disk| disk.slow(flush));
+        let kv = world.cluster.kv(0).unwrap();
+        for key in 0..400 {
+            kv.put(id("b", &key.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
+            time.sleep(250 * MS).await;
+        }
+        live_layouts() == joining
+    })
+}
+
+#[test]
+fn held_join_is_aborted_for_a_hung_disk_but_not_for_a_slow_one() {
+    assert!(!held_join_survives(1000 * SECOND));
+    assert!(held_join_survives(400 * MS));
 }
