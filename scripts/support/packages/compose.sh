@@ -24,7 +24,7 @@ install_podman() {
 # Stands for `docker compose`. `up --build` uses the image that is already built, and returns when the nodes are healthy.
 if [ "${*: -2}" != 'up --build' ]; then exec python3 -m podman_compose "${@:2}"; fi
 docker "${@:1:$#-1}" --no-build --detach
-timeout 600 sh -c 'until [ "$(podman ps --quiet --filter health=healthy | wc -l)" = 3 ]; do sleep 15; done'
+for name in alpha beta gamma; do timeout 300 sh -c "until podman healthcheck run quorate_${name}_1; do sleep 5; done"; done
 END
 }
 
@@ -43,19 +43,25 @@ END
 }
 
 start_podman() {
-  local port tunnels=()
+  local image port tunnels=()
   step "booting a machine and loading the images"
+  for image in quorate prometheus; do
+    command buildah --storage-driver overlay --root "$RUN/images" pull --quiet "docker-archive:$STORE/$image.tar"
+  done
+  # Otherwise podman takes a store with images for an old one, and chooses CNI.
+  printf netavark >images/defaultNetworkBackend
+  make_disk images
   create_machines podman alpha
-  power_on alpha -drive "$(image_drive quorate)" -drive "$(image_drive prometheus)"
+  power_on alpha "${IMAGE_DRIVE[@]}"
   install_package alpha "$PACKAGE"
   # Containers inherit both files. The machines' names would hide the services, and the default name servers are public.
-  run_on alpha <<<"sed -i /example.net/d /etc/hosts; echo nameserver $GATEWAY >/etc/resolv.conf"
-  ssh alpha 'podman load --quiet </dev/vdb && podman load --quiet </dev/vdc'
+  run_on alpha <<<"sed -i /example.net/d /etc/hosts; hostname localhost; echo nameserver $GATEWAY >/etc/resolv.conf"
+  ssh alpha mount --mkdir /dev/vdb /var/lib/containers/storage
   podman tag "$(image_name)" quorate:local
   # There is no image of Grafana here.
   sed -i '/^  grafana:/,/^$/d' config/compose.yaml
-  # An emulated podman needs several seconds to run a health check.
-  sed -i 's/interval: 5s/interval: 45s/; s/timeout: 2s/timeout: 40s/' config/compose.yaml
+  # An emulated podman needs many seconds for a health check, so only `up` asks for them.
+  sed -i 's/interval: 5s/interval: 1h/; s/timeout: 2s/timeout: 40s/' config/compose.yaml
   tar -c config | ssh alpha tar -x
   # The ports are published only on the machine's loopback address.
   for port in 74{0,1,2}{0,1} 9090; do tunnels+=(-L "$port:127.0.0.1:$port"); done
@@ -113,10 +119,13 @@ test_compose() {
   prints QuorateBackupTooOld request http://127.0.0.1:9090/api/v1/rules
   step "starting the nodes again with TLS"
   docker compose -f config/compose.yaml --profile metrics down
-  documented config/compose.tls.yaml 'cert ca' | run_on alpha
-  ssh alpha cat config/certs/ca.crt >ca.crt
-  prints 401 request --cacert ca.crt --head https://127.0.0.1:7400/v1/kv/greetings/world
-  CREDENTIALS=(--cacert ca.crt --oauth2-bearer "$(ssh alpha cat config/certs/app.token)")
+  documented config/compose.tls.yaml 'cert ca' | sed '/quorate put/,$d' | run_on alpha
+  # An emulated client cannot finish a TLS handshake within its connect timeout, so this command runs outside.
+  ssh alpha tar -c config/certs | tar -x
+  wait_until eval "$(documented config/compose.tls.yaml 'cert ca' | sed '/quorate put/,$!d')"
+  CREDENTIALS=(--cacert config/certs/ca.crt)
+  prints '^HTTP/[.12]+ 401' request --head https://127.0.0.1:7400/v1/kv/greetings/world
+  CREDENTIALS+=(--oauth2-bearer "$(cat config/certs/app.token)")
   sed -i s/http:/https:/ beta.writes
   verify_writes beta
 }

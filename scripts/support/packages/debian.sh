@@ -95,7 +95,7 @@ use_sandboxed_features() {
 head -c 32 /dev/urandom | base64 >>/etc/quorate/secret
 systemctl reload quorate
 END
-  wait_until prints 'secret' ssh gamma journalctl -u quorate -n 20
+  wait_until prints 'secrets have changed' ssh gamma journalctl -u quorate
   run_on gamma <<'END'
 mkdir -p /backup /etc/systemd/system/quorate.service.d
 mount -t tmpfs -o size=4G tmpfs /backup

@@ -13,6 +13,7 @@ need_kubernetes() {
 
 install_worker() {
   install_into "$1" catatonit conntrack containerd containernetworking-plugins crun iptables
+  chroot "$1" systemctl disable containerd
   install "$TOOLS"/kubernetes/bin/{kubelet,kube-proxy} "$1/usr/local/bin"
   build_image pause localhost/pause:1 --file - "$1/usr/bin" <<<$'FROM scratch\nCOPY catatonit /\nCMD ["/catatonit", "-P"]'
   cat >"$1/etc/containerd/config.toml" <<'END'
@@ -37,6 +38,18 @@ END
 }
 
 start_daemon() { "$@" >"$1.log" 2>&1 & }
+
+# Puts these images on the test's disk of images. This containerd starts no container.
+unpack_for_containerd() {
+  local image
+  printf '%s\n' 'version = 2' 'disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt",' \
+    '"io.containerd.snapshotter.v1.aufs"]' >containerd.toml
+  "$STORE/worker/usr/bin/containerd" --config containerd.toml --root "$RUN/images" >containerd.log 2>&1 &
+  for image in "$@"; do "$STORE/worker/usr/bin/ctr" --namespace k8s.io images import "$STORE/$image.tar"; done
+  kill $!
+  wait $!
+  make_disk images
+}
 
 start_control_plane() {
   export KUBECONFIG=$RUN/kubeconfig KUBECACHEDIR=$RUN/kube-cache
@@ -75,10 +88,12 @@ start_kubelet() {
 END
   run_on "$1" <<END
 sysctl -qw net.ipv4.ip_forward=1
+mount --mkdir /dev/vdb /var/lib/containerd
 systemctl start containerd
-ctr --namespace k8s.io images import /dev/vdb
-ctr --namespace k8s.io images import /dev/vdc
-systemd-run --unit kubelet kubelet --config /etc/kubelet.yaml --kubeconfig /etc/kubeconfig --node-ip 192.0.2.$number
+# An emulated kubelet must leave some time for the pods.
+systemctl set-property --runtime system.slice CPUWeight=20
+systemd-run --unit kubelet -p TimerSlackNSec=200ms -E GOGC=400 kubelet --config /etc/kubelet.yaml \
+  --kubeconfig /etc/kubeconfig --node-ip 192.0.2.$number --housekeeping-interval 10m
 END
 }
 
@@ -86,10 +101,11 @@ END
 start_kubernetes() {
   local name starts=() start
   step "starting Kubernetes"
+  unpack_for_containerd pause "$1"
   create_machines worker "${WORKERS[@]}"
   start_control_plane
   for name in "${WORKERS[@]}"; do
-    power_on "$name" -drive "$(image_drive pause)" -drive "$(image_drive "$1")"
+    power_on "$name" "${IMAGE_DRIVE[@]}"
     start_kubelet "$name" &
     starts+=($!)
   done
@@ -98,15 +114,23 @@ start_kubernetes() {
   ssh delta systemd-run --unit kube-proxy kube-proxy --kubeconfig /etc/kubeconfig --masquerade-all
 }
 
-# Adds an empty local volume to each worker.
+# Adds an empty local volume to each worker. A claim gets one on the worker that the scheduler picks for its pod.
 add_volumes() {
   local name
+  kubectl apply -f - <<'END'
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: kubernetes.io/no-provisioner
+volumeBindingMode: WaitForFirstConsumer
+END
   for name in "${WORKERS[@]}"; do
     kubectl create -f - <<END
 apiVersion: v1
 kind: PersistentVolume
 metadata: {generateName: $name-}
 spec:
+  storageClassName: local
   capacity: {storage: 10Gi}
   accessModes: [ReadWriteOnce]
   local: {path: $(ssh -n "$name" mktemp -d /srv/volume.XXX)}

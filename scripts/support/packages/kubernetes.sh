@@ -15,14 +15,16 @@ section_fleet() {
   isolate test_fleet
 }
 
-# The example is compiled as for scripts/test.
 build_fleet_image() (
   need_base_images
-  prepare tests
-  use_test_build
-  cargo build --release --features unstable --example regional_tier
-  install -D "$CARGO_TARGET_DIR/release/examples/regional_tier" "$STORE/fleet/regional_tier"
-  archive_libraries "$STORE/fleet/regional_tier" | tar -x -C "$STORE/fleet" --transform 's|.*/||'
+  if [ -z "$EXAMPLE" ]; then
+    prepare release
+    use_optimised_build
+    cargo build --release --features "$BUILD_FEATURES" --example regional_tier
+    EXAMPLE=$CARGO_TARGET_DIR/release/examples/regional_tier
+  fi
+  install -D "$EXAMPLE" "$STORE/fleet/regional_tier"
+  archive_libraries "$EXAMPLE" | tar -x -C "$STORE/fleet" --transform 's|.*/||'
   build_image fleet docker.io/library/regional-tier:latest --file - "$STORE/fleet" <<'END'
 FROM localhost/debian
 COPY . /usr/local/bin/
@@ -32,12 +34,13 @@ END
 
 admin_in_pod() { kubectl exec quorate-0 -- quorate "$@" --admin-token-file /run/secrets/quorate/admin-token; }
 
-forbids_evictions() { prints '^0$' kubectl get pdb -o 'jsonpath={..status.disruptionsAllowed}'; }
+allows_evictions() { prints "^$1\$" kubectl get pdb -o 'jsonpath={..status.disruptionsAllowed}'; }
 
 lose_volume() {
   add_volumes
   kubectl delete pvc data-quorate-0 --wait=false
   change kubectl delete pod quorate-0
+  prints 'wiped, restored or replaced' kubectl logs quorate-0
 }
 
 shrink_stateful_set() {
@@ -51,7 +54,7 @@ shrink_stateful_set() {
 
 start_backup_pods() {
   start_s3 "$RUN/s3" "$GATEWAY" 9000
-  admin_in_pod bucket set orders changes=true
+  kubectl exec quorate-0 -- quorate bucket set orders changes=true --timeout 10s
   kubectl create secret generic quorate-backup --from-env-file <(backup_settings)
   follow packaging/kubernetes-archive/deployment.yaml apply
   kubectl apply -k packaging/kubernetes-backup
@@ -74,20 +77,23 @@ test_stateful_set() {
   start_kubernetes quorate
   add_volumes
   use_namespace quorate
+  # An emulated node would take twenty minutes to fetch the default number of partitions.
+  sed -i '/^\[cluster\]/a partitions = 32' packaging/kubernetes/quorate.toml
   step "bootstrapping"
   change follow docs/guides/packaging.md 'create namespace'
   start_writer client "$(bucket_url http://quorate.quorate.svc.cluster.local:7400)"
-  step "starting a backup job and a follower"
-  without_failures client start_backup_pods
   step "rolling out an update"
   without_failures client change kubectl set env "$WORKLOAD" QUORATE_NODE__MEMORY=900MiB
   step "draining a worker"
-  without_failures client drain_a_worker forbids_evictions
+  wait_until allows_evictions 1
+  without_failures client drain_a_worker allows_evictions 0
   step "losing the first seed's volume"
   without_failures client lose_volume
   step "scaling to four pods and back"
   without_failures client change kubectl scale "$WORKLOAD" --replicas 4
   without_failures client shrink_stateful_set
+  step "starting a backup job and a follower"
+  without_failures client start_backup_pods
   stop_writers
   verify_writes client
   wait_until admin_in_pod doctor

@@ -1,10 +1,11 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2034
 # Virtual machines with Debian and systemd. Without KVM, qemu emulates them.
 
 declare -A HOST_NUMBERS=([alpha]=11 [beta]=12 [gamma]=13 [delta]=14) QEMU_PIDS=()
 # Kernel options for emulation. With random addresses, qemu would translate the libraries again for each process.
+# Precise timers would wake the machine far more often.
 QUICK_BOOT=(quiet norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests audit=0 tsc=reliable
-  systemd.mask={getty.target,e2scrub_reap.service})
+  highres=off nowatchdog psi=0 systemd.mask={getty.target,e2scrub_reap.service})
 
 list_hosts() {
   local name
@@ -23,11 +24,11 @@ install_into() {
   list_hosts >"$1/etc/hosts"
 }
 
-# Makes the disk $STORE/$1.img from the files in $STORE/$1.
+# Makes the disk $1.img from the files in the directory $1.
 make_disk() {
-  rm -f "$STORE/$1.new"
-  mkfs.ext4 -q -d "$STORE/$1" "$STORE/$1.new" 20G
-  mv "$STORE/$1.new" "$STORE/$1.img"
+  rm -f "$1.new"
+  mkfs.ext4 -q -d "$1" "$1.new" 20G
+  mv "$1.new" "$1.img"
 }
 
 # Makes the disk $STORE/machine.img, which has nothing that Quorate could depend on by mistake.
@@ -47,7 +48,7 @@ need_machine_image() {
   printf '%s\n' "server $GATEWAY iburst minpoll 1 maxpoll 3" 'makestep 0.1 -1' >"$root/etc/chrony/chrony.conf"
   ssh-keygen -q -t ed25519 -N '' -f "$STORE/ssh-key"
   install -D -m 0600 "$STORE/ssh-key.pub" "$root/root/.ssh/authorized_keys"
-  make_disk machine
+  make_disk "$root"
 }
 
 # Makes the disk $STORE/$1.img, whose further files the function install_$1 adds.
@@ -57,7 +58,7 @@ need_extended_image() {
   rm -rf "${STORE:?}/$1"
   cp -a "$STORE/machine" "$STORE/$1"
   "install_$1" "$STORE/$1"
-  make_disk "$1"
+  make_disk "$STORE/$1"
 }
 
 need_package() {
@@ -92,8 +93,8 @@ power_on() {
   QEMU_PIDS[$1]=$!
 }
 
-# Prints the qemu option that shows the image $STORE/$1.tar as the machine's next disk.
-image_drive() { echo "file=$STORE/$1.tar,format=raw,if=virtio,readonly=on"; }
+# Gives a machine its own copy of the test's disk of container images. An emulated machine would take minutes to unpack them.
+IMAGE_DRIVE=(-drive 'file=images.img,format=raw,if=virtio,snapshot=on')
 
 wait_for_clock() { wait_until ssh "$1" chronyc waitsync 10 0.05 0 1; }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Confines a test to namespaces of its own, with no route out. All its processes, mounts and networks end with it.
-# Container engines and kubelets change a kernel's global settings, so they run only in virtual machines.
+# Kubelets and container runtimes change a kernel's global settings, so containers run only in virtual machines.
 
 # The test's address on its bridge, br0.
 GATEWAY=192.0.2.1
