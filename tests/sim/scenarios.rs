@@ -143,6 +143,35 @@ fn bootstrap_waits_for_all_seed_nodes() {
 }
 
 #[test]
+fn wiped_seeds_create_no_second_cluster_beside_a_surviving_member() {
+    // Only one seed meets the survivor, which is then cut off.
+    for witness in 0..2 {
+        sim(1, |time| async move {
+            let cluster = start_three_nodes(time, 1).await;
+            for seed in 0..2 {
+                cluster.crash(seed, CrashKind::PowerCut);
+                cluster.disk(seed, |disk| disk.wipe());
+                cluster.configure(seed, |config| config.node.seeds = vec!["n0:7402".into(), "n1:7402".into()]);
+            }
+            cluster.start(witness).await.unwrap();
+            time.sleep(5 * SECOND).await;
+            cluster.net().partition(&["n0:7402", "n1:7402"], &["n2:7402"]);
+            cluster.start(1 - witness).await.unwrap();
+            let serves = |seed| cluster.node(seed).unwrap().join_state() == JoinState::Serving;
+            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "n{witness} has met a member");
+            cluster.net().heal();
+            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "the member still runs");
+            let reason = cluster.node(witness).unwrap().ready().unwrap_err();
+            assert!(reason.contains("n2:7402 belongs to an existing cluster"), "{reason}");
+
+            cluster.stop(2).await.unwrap();
+            assert!(cluster.until(20 * SECOND, || (0..2).all(serves)).await, "the old cluster has stopped");
+            cluster.end();
+        });
+    }
+}
+
+#[test]
 fn accidental_new_cluster_stops_serving_when_old_cluster_connects() {
     sim(1, |time| async move {
         let cluster = start_three_nodes(time, 1).await;

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::fleet::Discovery;
 use super::joiners::Joiners;
 use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
+use super::survivors::Survivors;
 use super::{
     DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, joiner_space, reachability,
 };
@@ -61,6 +62,7 @@ struct Inner {
     joiners: Joiners,
     seeds: Mutex<Seeds>,
     seed_lookup: SeedLookup,
+    survivors: Survivors,
     is_fleet: bool,
     /// Former fellow members, through which a fleet's member can also rejoin.
     contacts: Vec<String>,
@@ -104,6 +106,7 @@ impl ClusterService {
             joiners: Joiners::new(env),
             seeds: Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address)),
             seed_lookup: SeedLookup::new(&options.terms.seeds),
+            survivors: Survivors::default(),
             is_fleet: fleet.is_some(),
             contacts: fleet.map(|memory| memory.contacts.clone()).unwrap_or_default(),
             has_found_cluster: AtomicBool::new(false),
@@ -249,14 +252,21 @@ impl ClusterService {
     }
 
     /// Starts a task that stops serving if this node bootstrapped alone while another cluster lists its address as a
-    /// member.
+    /// member. A larger cluster only logs that, because the other may be a restored copy.
     fn watch_for_accidental_bootstrap(&self, founded: Layout) {
         let this = self.clone();
         let mut foreign_nodes = self.inner.peers.watch_foreign_callers();
         self.inner.env.tasks.spawn(async move {
             let address = &this.inner.options.me.peer_address;
+            let mut has_logged = false;
             loop {
                 let foreign_node = foreign_nodes.borrow_and_update().clone();
+                if let Some(ForeignNode { cluster, name, dialled: Some(_), .. }) = &foreign_node
+                    && !std::mem::replace(&mut has_logged, true)
+                {
+                    warn!(%cluster, name, "a node of another cluster lists this node's address as a member; if the \
+                        seeds have lost their data, they have created a second cluster");
+                }
                 let layout = this.inner.manager.newest().unwrap_or_else(|| founded.clone());
                 if let Some(ForeignNode { cluster, name, address: peer_address, dialled }) = foreign_node
                     && bootstrapped_by_mistake(&layout, address, cluster, dialled.as_deref())
@@ -307,8 +317,14 @@ impl ClusterService {
         }
         let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
         let mut members = Vec::new();
-        while let Some((seed, result, address)) = probes.next().await {
+        let Inner { peers, survivors, is_fleet, options, .. } = &*self.inner;
+        // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
+        let checks_survivors = !is_fleet && self.inner.seeds.lock().advertised().contains(&options.me.peer_address);
+        while let Some((seed, mut result, address)) = probes.next().await {
             let is_member = matches!(result, ProbeResult::Ring(_));
+            if checks_survivors && !is_member && peers.handshakes().member_outside(seeds).is_some() {
+                result = ProbeResult::Busy;
+            }
             if !is_member && !seeds.contains(seed) {
                 continue;
             }
@@ -318,6 +334,12 @@ impl ClusterService {
             if !matches!(next, BootstrapStep::Wait { .. }) {
                 return next;
             }
+        }
+        if checks_survivors
+            && members.is_empty()
+            && let Some(why) = survivors.check(peers, seeds, PROBE_TIMEOUT).await
+        {
+            return BootstrapStep::Wait { why };
         }
         // Always query the same member, so that the reported reason is stable.
         let Some(member) = members.iter().min() else { return next };
@@ -404,6 +426,7 @@ impl ClusterService {
             Some(snapshot) if snapshot.is_guest() => None,
             // The history may have grown since bootstrap.
             Some(snapshot) => Some(ProbeAnswer::Ring((*snapshot.chain).clone())),
+            None if self.inner.survivors.forbid_bootstrap() => None,
             None => {
                 self.with_state(|bootstrap| bootstrap.as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)))
             }

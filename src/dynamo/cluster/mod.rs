@@ -36,6 +36,7 @@ mod releases;
 mod restored;
 mod seed_lookup;
 mod seeds;
+mod survivors;
 mod transfer_activity;
 
 pub use auto_layout::AutoLayout;

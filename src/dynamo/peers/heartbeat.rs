@@ -77,6 +77,7 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
                 Err(CallError::Busy(_)) => every = BUSY_RETRY_DELAY,
                 Err(error) => {
                     peers.inner.metrics.peers.heartbeat_misses.inc();
+                    peers.inner.handshakes.record_failure(&error);
                     explain_unreached(&peers, store, &error.to_string());
                     peers.inner.clocks.lock().forget(store);
                     // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.
@@ -141,7 +142,8 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
     let now = peers.inner.env.clock.now();
     peers.down_causes().insert(store, cause);
     peers.inner.metrics.peers.went_down.inc();
-    warn!(%store, why = reason, "a member is down");
+    let hello = peers.up().get(store).and_then(|peer| peer.hello.clone());
+    warn!(%store, name = hello.as_ref().map(|hello| hello.name.as_str()), why = reason, "a member is down");
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store) {
             *peer = PeerStatus { up: false, since: now, why: reason.to_owned(), ..peer.clone() };

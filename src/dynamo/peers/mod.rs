@@ -18,6 +18,7 @@ mod degradation;
 mod distances;
 mod extensions;
 mod guests;
+mod handshakes;
 mod heartbeat;
 mod identity_check;
 mod layout_lag;
@@ -283,6 +284,7 @@ struct Inner {
     /// triggers a retry.
     still_joining: Mutex<BTreeSet<StoreId>>,
     peer_joined: Notify,
+    handshakes: handshakes::Handshakes,
     /// The most recent caller from another cluster.
     foreign_caller: watch::Sender<Option<ForeignNode>>,
     metrics: Arc<Metrics>,
@@ -352,6 +354,7 @@ impl Peers {
             refusing: Mutex::default(),
             still_joining: Mutex::default(),
             peer_joined: Notify::new(),
+            handshakes: handshakes::Handshakes::default(),
             foreign_caller: watch::channel(None).0,
             services: ArcSwapOption::empty(),
             extensions: ArcSwap::default(),
@@ -513,6 +516,10 @@ impl Peers {
 
     fn detector(&self) -> MutexGuard<'_, FailureDetector> {
         self.inner.detector.lock()
+    }
+
+    pub(crate) fn handshakes(&self) -> &handshakes::Handshakes {
+        &self.inner.handshakes
     }
 
     pub(crate) fn degradation(&self) -> &degradation::Degradation {
@@ -748,6 +755,7 @@ impl Handler for Peers {
                 peer.store, me.peer_address, peer.peer_address
             ));
         }
+        self.inner.handshakes.record_peer(&me, peer);
         let Some(chain) = self.inner.chain.load_full() else { return Ok(()) };
         let Some(member) = member_of(&chain, peer.store) else { return Ok(()) };
         let address = self.address_of(member);

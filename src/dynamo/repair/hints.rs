@@ -342,7 +342,8 @@ impl Hints {
                 started = true;
                 bundles = Bundles::new(peers, RPC_TIMEOUT);
                 self.update_status(target, |replaying| replaying.stage = HandoffStage::Starting);
-                info!(%target, waiting = ?self.inner.replica.hints().waiting(target), "starting hint delivery");
+                let hints = self.inner.replica.hints().waiting(target).unwrap_or_default();
+                info!(%target, keys = hints.keys, bytes = hints.bytes, "starting hint delivery");
                 let micros = u64::try_from(MAX_START_DELAY.as_micros()).unwrap_or(u64::MAX);
                 env.clock.sleep(Duration::from_micros(env.entropy.below(micros))).await;
                 continue;

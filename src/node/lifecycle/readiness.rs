@@ -22,6 +22,7 @@ use crate::kv::{Error, ErrorCode};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::{LACKS_LAYOUT, MISSES_LAYOUT, NodeState};
 use crate::platform::env::bugs;
+use crate::platform::transport::CallError;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::Member;
 use crate::protocol::ring::change::has_same_placement;
@@ -52,6 +53,8 @@ enum Obstacle {
     NotCounted(String),
     #[error("this node has reached no other member since it started; `quorate status` shows why")]
     Isolated,
+    #[error("this node has reached no other member since it started, and authentication with one has failed: {0}")]
+    Unauthenticated(CallError),
     #[error("{0} partitions on this node do not count toward reads until they have synced with all other owners")]
     Unsynced(usize),
     #[error("this node's replicas do not count toward reads until layout {0} is complete; see `quorate layout show`")]
@@ -340,6 +343,9 @@ impl ReadinessMonitor {
             missing.push(member);
         }
         let is_isolated = !missing.is_empty() && !peers.has_reached_cluster();
+        if is_isolated && let Some(error) = peers.handshakes().authentication_failure() {
+            return Err(Obstacle::Unauthenticated(error));
+        }
         if is_isolated && now.since(serving_since) < ISOLATION_GRACE { Err(Obstacle::Isolated) } else { Ok(missing) }
     }
 

@@ -104,6 +104,20 @@ impl CallError {
         matches!(self, Self::Rejected(text) if text.ends_with(&handshake::HandshakeError::Myself.to_string()))
     }
 
+    /// Returns whether the two nodes disagree about the cluster secret or TLS.
+    pub(crate) fn failed_authentication(&self) -> bool {
+        #[cfg(feature = "tls")]
+        use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
+        match self {
+            #[cfg(feature = "tls")]
+            Self::NotSent(text) => text.starts_with(HANDSHAKE_FAILED),
+            #[cfg(feature = "tls")]
+            Self::Rejected(text) if text.ends_with(&TlsError::ClearTextRefused.to_string()) => true,
+            Self::Rejected(text) => text.ends_with(&handshake::HandshakeError::WrongSecret.to_string()),
+            _ => false,
+        }
+    }
+
     /// Returns whether the called host has reported that nothing listens at the address.
     pub(crate) fn found_no_listener(&self) -> bool {
         matches!(self, Self::NotSent(text) if text.contains(NO_LISTENER))

@@ -192,6 +192,19 @@ fn nodes_that_disagree_about_tls_log_the_cause() {
 }
 
 #[test]
+fn member_whose_peers_distrust_its_certificate_is_not_ready() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let mut site = with_bad_certificates(2).start();
+    site.nodes[0].terminate();
+    site.configure(&[&TLS.replace("certs/", "foreign/")]);
+    site.nodes[0].start();
+    let readiness = || site.try_run("curl --silent --insecure https://$ADMIN/readyz").1;
+    assert!(eventually(|| readiness().contains("authentication with one has failed")), "{}", readiness());
+    reload(&site.nodes[1]);
+    assert!(eventually(|| readiness().starts_with("ok")), "{}", readiness());
+}
+
+#[test]
 fn client_errors_name_the_cause() {
     let _cpu = crate::support::cpu::shared_blocking();
     let site = with_bad_certificates(1);

@@ -1,0 +1,40 @@
+//! Keeps wiped seeds from creating a second cluster beside members that are not seeds.
+//!
+//! Those members keep connecting to the seeds' addresses. A seed that has met one does not help to create a cluster until
+//! that member has stopped or is empty too. Silence proves neither.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::dynamo::peers::Peers;
+use crate::platform::transport::messages::RequestBody;
+use crate::platform::transport::messages::layouts::Layouts;
+
+/// Tracks whether a surviving member forbids a new cluster.
+#[derive(Default)]
+pub(super) struct Survivors {
+    forbid_bootstrap: AtomicBool,
+}
+
+impl Survivors {
+    /// Returns the result of the last [`Self::check`].
+    pub(super) fn forbid_bootstrap(&self) -> bool {
+        self.forbid_bootstrap.load(Ordering::Acquire)
+    }
+
+    /// Queries a member that this node has met, and returns the reason to wait unless that member is gone.
+    pub(super) async fn check(&self, peers: &Peers, seeds: &[String], timeout: Duration) -> Option<String> {
+        let address = peers.handshakes().member_outside(seeds);
+        self.forbid_bootstrap.store(address.is_some(), Ordering::Release);
+        let address = address?;
+        let result = peers.call_address(&address, RequestBody::Layouts(Layouts { since: 0 }), timeout).await;
+        if result.map_or_else(|error| error.found_no_listener(), |answer| answer.from.cluster.is_none()) {
+            peers.handshakes().forget_member(&address);
+            return None;
+        }
+        Some(format!(
+            "no seed has answered as a member, but the node at {address} belongs to an existing cluster. To rejoin that \
+             cluster, add its address to node.seeds. To create a new one, stop that node and restart the seeds"
+        ))
+    }
+}
