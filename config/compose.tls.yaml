@@ -2,6 +2,7 @@
 #
 #   quorate cert ca --dir config/certs
 #   quorate cert node alpha --host beta,gamma --dir config/certs
+#   install -m 600 /dev/null config/certs/app.token
 #   quorate token create app --file config/certs/tokens --read '*' --write '*' > config/certs/app.token
 #   sudo chown 10001 config/certs/alpha.key
 #   docker compose -f config/compose.yaml -f config/compose.tls.yaml up --build
@@ -21,7 +22,7 @@ x-secure: &secure
     QUORATE_NODE__ACCESS__TOKENS_FILE: /run/secrets/tokens
   secrets: [tls-cert, tls-key, tls-ca, tokens]
   healthcheck:
-    test: ["CMD", "curl", "--noproxy", "*", "--fail", "--silent", "--cacert", "/run/secrets/tls-ca", "https://127.0.0.1:7401/readyz"]
+    test: curl --noproxy '*' --fail --silent --cacert /run/secrets/tls-ca https://127.0.0.1:7401/readyz
 
 services:
   alpha:

@@ -16,6 +16,7 @@
 # With Prometheus (http://127.0.0.1:9090), its alerts and a Grafana dashboard (http://127.0.0.1:3000) beside them:
 #
 #   docker compose -f config/compose.yaml --profile metrics up --build
+
 name: quorate
 
 x-node: &node
@@ -26,9 +27,10 @@ x-node: &node
   # Longer than shutdown_timeout (30 s), so that a draining node is not killed.
   stop_grace_period: 40s
   secrets: [cluster-secret, admin-token]
-  # Repeats the image's health check, because the ports are chosen here.
+  # Repeats the image's health check, because the ports are chosen here. It is a string, because podman-compose
+  # appends an overlay's list instead of replacing it.
   healthcheck:
-    test: ["CMD", "curl", "--noproxy", "*", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
+    test: curl --noproxy '*' --fail --silent --output /dev/null http://127.0.0.1:7401/readyz
     interval: 5s
     timeout: 2s
     start_period: 1h

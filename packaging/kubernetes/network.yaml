@@ -17,6 +17,9 @@ spec:
               app.kubernetes.io/component: node
       ports:
         - port: peer
+        # For commands that an operator runs in a pod.
+        - port: client
+        - port: redis
     # The client and Redis ports have no authentication. Pods in other namespaces also need the label on their
     # namespace.
     - from:

@@ -5,7 +5,7 @@ metadata:
 spec:
   serviceName: quorate-peers
   replicas: 3
-  # Start pods in parallel: the first node is not ready until every seed has responded.
+  # Start pods in parallel: the first node is not ready until the others have responded.
   podManagementPolicy: Parallel
   # Replace one pod at a time, each when the previous one is ready. Start only while all pods are ready.
   updateStrategy:
@@ -70,13 +70,13 @@ spec:
                   fieldPath: metadata.name
             - name: QUORATE_NODE__NAME
               value: $(POD_NAME)
-            # A stable DNS name, spelled as in the seeds so that the first seed recognises itself and bootstraps.
+            # A DNS name that outlives the pod's address.
             - name: QUORATE_NODE__ADVERTISE
               value: $(POD_NAME).quorate-peers:7402
-            # The same list on every node. It need not grow with the cluster: one live seed is enough to join.
+            # This name resolves to every pod, so empty pods cannot create a second cluster beside a pod with data.
             - name: QUORATE_NODE__SEEDS
-              value: quorate-0.quorate-peers:7402,quorate-1.quorate-peers:7402,quorate-2.quorate-peers:7402
-            # Number of nodes needed for bootstrap. Keep it equal to the number of seeds.
+              value: quorate-peers:7402
+            # Number of nodes needed for bootstrap. Leave it unchanged when you add pods.
             - name: QUORATE_NODE__BOOTSTRAP_EXPECT
               value: "3"
           ports:

@@ -139,8 +139,10 @@ fn serve_one_request() -> String {
 fn health_checks_bypass_proxies() {
     for file in ["Dockerfile", "config/compose.yaml", "config/compose.tls.yaml"] {
         let text = read(file).replace("/run/secrets/tls-ca", "/dev/null");
-        let (_, rest) = text.lines().find_map(|line| line.split_once(r#""curl","#)).unwrap();
-        let mut options: Vec<String> = serde_json::from_str(&format!("[{rest}")).unwrap();
+        // The image has a JSON array, and the Compose files have a shell command.
+        let text = text.replace(['"', '\'', ',', '[', ']'], "");
+        let (_, rest) = text.split_once("CMD curl ").or_else(|| text.split_once("test: curl ")).unwrap();
+        let mut options: Vec<String> = rest.lines().next().unwrap().split(' ').map(str::to_owned).collect();
         *options.last_mut().unwrap() = serve_one_request();
         // curl fails on the unknown scheme if it uses the proxy.
         let mut command = vec!["no_proxy=", "NO_PROXY=", "http_proxy=unknown://127.0.0.1", "curl"];
@@ -193,7 +195,7 @@ fn compose_file_describes_a_three_node_cluster() {
             assert!(node["secrets"].as_array().unwrap().contains(&secret.into()), "{name} is not given {secret}");
             assert!(compose["secrets"].as_object().unwrap().contains_key(secret), "{secret} is not declared");
         }
-        let target = node["healthcheck"]["test"].as_array().unwrap().last().unwrap().as_str().unwrap();
+        let target = node["healthcheck"]["test"].as_str().unwrap().rsplit_once(' ').unwrap().1;
         assert_health_route(target.strip_prefix(&format!("http://127.0.0.1:{admin}")).unwrap());
         assert!(seconds(node["stop_grace_period"].as_str().unwrap()) > shutdown_seconds());
     }
@@ -282,8 +284,7 @@ fn pods_discover_each_other_before_they_are_ready() {
     let replicas = set["replicas"].as_u64().unwrap();
     let address = |pod: &str| format!("{pod}.{service}:{peer}");
     assert_eq!(environment["QUORATE_NODE__ADVERTISE"], address("$(POD_NAME)"));
-    let seeds: Vec<String> = (0..replicas).map(|pod| address(&format!("quorate-{pod}"))).collect();
-    assert_eq!(environment["QUORATE_NODE__SEEDS"], seeds.join(","), "seeds must match the advertised addresses");
+    assert_eq!(environment["QUORATE_NODE__SEEDS"], format!("{service}:{peer}"), "the seed must resolve to every pod");
     assert_eq!(environment["QUORATE_NODE__BOOTSTRAP_EXPECT"], replicas.to_string());
     // Kubernetes expands $(POD_NAME) only in entries after its definition.
     let order: Vec<&str> =
@@ -306,7 +307,7 @@ fn redis_port_is_reachable_exactly_where_the_client_port_is() {
         assert_eq!(names.contains(&"redis"), names.contains(&"client"), "{list}");
         with_redis += usize::from(names.contains(&"redis"));
     }
-    assert_eq!(with_redis, 3, "two services and one policy rule");
+    assert_eq!(with_redis, 4, "two services and two policy rules");
 }
 
 #[test]
@@ -396,11 +397,10 @@ fn check_client_pod(pod: &serde_json::Value, directory: &str) {
     assert_eq!(pod["metadata"]["labels"]["quorate-client"], "true");
     assert_ne!(pod["metadata"]["labels"]["app.kubernetes.io/component"], "node");
     let endpoints = pod["spec"]["containers"][0]["env"][0]["value"].as_str().unwrap();
-    let [client, _, peer, _] = all_ports();
-    assert!(
-        read("packaging/kubernetes/statefulset.yaml")
-            .contains(&endpoints.replace(&client.to_string(), &peer.to_string()))
-    );
+    let [client, ..] = all_ports();
+    let set = yaml::document(&read("packaging/kubernetes/statefulset.yaml"));
+    let service = set["spec"]["serviceName"].as_str().unwrap();
+    assert_eq!(endpoints, [0, 1, 2].map(|pod| format!("quorate-{pod}.{service}:{client}")).join(","));
     let images = yaml::document(&read(&format!("packaging/{directory}/kustomization.yaml")))["images"].clone();
     assert_eq!(images[0]["newTag"], env!("CARGO_PKG_VERSION"));
 }
