@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{Connection, cluster, configure, connect, next};
 use crate::support::cpu;
-use crate::support::embedded::stop;
+use crate::support::embedded::{stop, wait_for_one_layout};
 
 /// Sends a command, and returns the first reply that is no invalidation. A new subscription can cause a reset.
 async fn call(client: &mut Connection, command: &str) -> String {
@@ -60,6 +60,8 @@ async fn modes_choose_the_keys_and_a_redirection_the_connection() {
     let (mut client, mut writer, mut target) =
         (connect(&nodes[0]).await, connect(&nodes[0]).await, connect(&nodes[0]).await);
     writer.call("SET a 0").await;
+    // That has created the bucket. When reads move to its layout, the node invalidates all keys.
+    wait_for_one_layout(&nodes).await;
     client.call("HELLO 3").await;
     assert_eq!(client.call("CLIENT TRACKING ON OPTIN").await, "OK");
     call(&mut client, "GET ignored").await;
