@@ -137,9 +137,12 @@ END
 
   step "cutting the power during joins"
   for fs in "${FILE_SYSTEMS[@]}"; do
-    enable_node "$fs-joiner" "seeds = [\"192.0.2.11:$((PORTS[$fs] + 2))\"]" 'limits.transfer_rate = "64KiB"'
+    enable_node "$fs-joiner" "seeds = [\"192.0.2.11:$((PORTS[$fs] + 2))\"]" 'limits.transfer_rate = "16KiB"'
   done
   survive_cuts 6 check_joins
+
+  step "finishing the joins at full speed"
+  ssh alpha 'sed -i /transfer_rate/d /etc/quorate/*-joiner.toml && systemctl restart --no-block node-ext4-joiner node-xfs-joiner'
   for fs in "${FILE_SYSTEMS[@]}"; do
     wait_until is_ready "$fs-joiner"
     verify_writes "all-$fs"
