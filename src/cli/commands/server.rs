@@ -1,6 +1,7 @@
 //! `quorate server`: runs one node until it receives a shutdown signal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind};
 use tracing::{info, warn};
@@ -21,8 +22,12 @@ use crate::dynamo::cluster::JoinState;
 use crate::node::FaultHost;
 use crate::platform::env::Env;
 
+/// Longer than a peer's maximum reconnect backoff and heartbeat interval together.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
+
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
-    let resolved = load(&args)?.resolve().map_err(settings_failure)?;
+    let mut resolved = load(&args)?.resolve().map_err(settings_failure)?;
+    resolved.settings.options_mut().bootstrap_delay = BOOTSTRAP_DELAY;
     let logs = Logs::start(&resolved.settings.log, &resolved.settings.config.node.name)?;
     let signals = Signals::for_server()?;
     let hangup = listen_for(SignalKind::hangup())?;

@@ -81,7 +81,7 @@ impl ClusterService {
     /// Creates the service. It is idle until [`Self::bootstrap_or_join`] is called.
     #[must_use]
     pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
-        Self::with_fleet(env, peers, manager, options, None)
+        Self::with_fleet(env, peers, manager, options, None, Duration::ZERO)
     }
 
     /// Like [`Self::new`]. With `fleet`, the node founds or joins a fleet.
@@ -91,6 +91,7 @@ impl ClusterService {
         manager: LayoutManager,
         options: BootstrapOptions,
         fleet: Option<&FleetMemory>,
+        bootstrap_delay: Duration,
     ) -> Self {
         peers.register(manager.clone(), reachability::serve);
         peers.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
@@ -106,7 +107,7 @@ impl ClusterService {
             joiners: Joiners::new(env),
             seeds: Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address)),
             seed_lookup: SeedLookup::new(&options.terms.seeds),
-            survivors: Survivors::default(),
+            survivors: Survivors::new(env.clock.now() + bootstrap_delay),
             is_fleet: fleet.is_some(),
             contacts: fleet.map(|memory| memory.contacts.clone()).unwrap_or_default(),
             has_found_cluster: AtomicBool::new(false),
@@ -315,12 +316,18 @@ impl ClusterService {
             let address = self.inner.seeds.lock().configured(seed);
             probes.push(async move { (seed, self.probe(&address, discovery).await, address) });
         }
-        let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
         let mut members = Vec::new();
-        let Inner { peers, survivors, is_fleet, options, .. } = &*self.inner;
+        let Inner { env, peers, survivors, is_fleet, options, .. } = &*self.inner;
         // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
-        let checks_survivors = !is_fleet && self.inner.seeds.lock().advertised().contains(&options.me.peer_address);
+        let position = self.inner.seeds.lock().advertised().iter().position(|seed| *seed == options.me.peer_address);
+        let checks_survivors = !is_fleet && position.is_some();
+        let is_too_early = !is_fleet && position == Some(0) && survivors.may_still_connect(env.clock.now());
+        let awaited = if is_too_early { "a moment, in case a cluster already exists" } else { "the seeds to answer" };
+        let mut next = BootstrapStep::Wait { why: format!("waiting for {awaited}") };
         while let Some((seed, mut result, address)) = probes.next().await {
+            if is_too_early && matches!(result, ProbeResult::Fresh { .. }) {
+                continue;
+            }
             let is_member = matches!(result, ProbeResult::Ring(_));
             if checks_survivors && !is_member && peers.handshakes().member_outside(seeds).is_some() {
                 result = ProbeResult::Busy;

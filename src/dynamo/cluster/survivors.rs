@@ -1,7 +1,8 @@
 //! Keeps wiped seeds from creating a second cluster beside members that are not seeds.
 //!
 //! Those members keep connecting to the seeds' addresses. A seed that has met one does not help to create a cluster until
-//! that member has stopped or is empty too. Silence proves neither.
+//! that member has stopped or is empty too. Silence proves neither. The first seed can delay the bootstrap, so that they
+//! have time to connect.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,14 +10,24 @@ use std::time::Duration;
 use crate::dynamo::peers::Peers;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
+use crate::protocol::types::Mono;
 
 /// Tracks whether a surviving member forbids a new cluster.
-#[derive(Default)]
 pub(super) struct Survivors {
     forbid_bootstrap: AtomicBool,
+    /// The time by which a member that can reach this node has connected to it.
+    expected_by: Mono,
 }
 
 impl Survivors {
+    pub(super) fn new(expected_by: Mono) -> Self {
+        Self { forbid_bootstrap: AtomicBool::new(false), expected_by }
+    }
+
+    pub(super) fn may_still_connect(&self, now: Mono) -> bool {
+        now < self.expected_by
+    }
+
     /// Returns the result of the last [`Self::check`].
     pub(super) fn forbid_bootstrap(&self) -> bool {
         self.forbid_bootstrap.load(Ordering::Acquire)

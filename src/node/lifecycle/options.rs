@@ -1,5 +1,7 @@
 //! Settings of a node's optional features.
 
+use std::time::Duration;
+
 use crate::features::cache::CacheOptions;
 use crate::node::{ChangeLogOptions, ConfigError, FleetOptions, ResourceOptions};
 use crate::platform::security::{AccessOptions, TlsOptions};
@@ -28,6 +30,10 @@ pub struct NodeOptions {
     /// The format version that an upgraded cluster starts once every member can read it (`cluster.min_format_version`).
     /// That rules out a downgrade. The only value is 5, which compresses most data with zstd.
     pub min_format_version: Option<u16>,
+    /// Time after its start before which the first of several seeds creates no cluster. If all seeds have lost their data,
+    /// this lets a surviving member connect and prevent a second cluster. The default is zero, `quorate server` uses two
+    /// seconds, and a fleet ignores it.
+    pub bootstrap_delay: Duration,
     /// Address and databases of the Redis listener.
     #[cfg(feature = "redis")]
     pub redis: crate::node::RedisOptions,

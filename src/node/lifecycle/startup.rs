@@ -158,7 +158,14 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let auto_join = Setting::from(node.auto_join);
     let options = bootstrap_options(&config, &identity, auto_join.clone());
     let memory = is_fleet.then_some(&fleet_memory);
-    let cluster_service = ClusterService::with_fleet(&env, peers.clone(), layout_manager.clone(), options, memory);
+    let cluster_service = ClusterService::with_fleet(
+        &env,
+        peers.clone(),
+        layout_manager.clone(),
+        options,
+        memory,
+        node_options.bootstrap_delay,
+    );
     let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
     let gossiper = Gossiper::new(

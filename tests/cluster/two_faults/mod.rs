@@ -5,6 +5,7 @@
 mod buckets;
 mod clocks;
 mod joiners;
+mod seeds;
 
 use std::time::Duration;
 
