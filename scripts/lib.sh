@@ -511,10 +511,10 @@ commit_of() {
 }
 
 # Builds a release once, as quorate-VERSION in the directory QUORATE_RELEASES. Needs `prepare` and the git history.
-# Call it before selecting a build. $1: version.
+# After `use_test_build`, the release gets that build's optimisation and directory. $1: version.
 need_released_binary() {
   local target
-  target=$(cd "$CARGO_TARGET_DIR" && pwd)
+  target=$(mkdir -p "$CARGO_TARGET_DIR" && cd "$CARGO_TARGET_DIR" && pwd)
   export QUORATE_RELEASES="$target/releases"
   if [ -x "$QUORATE_RELEASES/quorate-$1" ]; then return; fi
   say "building release $1 (commit $(commit_of "$1"))"
@@ -529,7 +529,7 @@ need_released_binary() {
     # Unchanged dependencies are reused. This checkout has a later version, so cargo keeps its builds apart.
     # Benchmarks compare a release with the ordinary build, so it gets the same settings.
     CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$sources/target CARGO_INCREMENTAL=0 \
-      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 PROFILE=release build_quorate
+      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 PROFILE=release BUILD_FEATURES='' build_quorate
     cp target/release/quorate "$QUORATE_RELEASES/quorate-$1"
   )
 }
