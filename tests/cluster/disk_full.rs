@@ -135,10 +135,8 @@ async fn node_recovers_by_itself_after_another_program_has_filled_its_disk() {
         assert!(has(&client, first).await, "reads must still work");
         if recovers {
             std::fs::remove_file(&ballast).unwrap();
-            assert_eq!(server.wait_until_ready().await, "ok\n");
-            server
-                .wait_for("it accepts values", |status| status.attention.iter().all(|item| item.code != "deletes_only"))
-                .await;
+            // The store can resume before the node has measured the free space again.
+            until("it is ready for new values", async || server.wait_until_ready().await == "ok\n").await;
             // This write has no later memtable flush behind it.
             put(&client, first + 500, 10).await.unwrap();
             stored.push(first + 500);
