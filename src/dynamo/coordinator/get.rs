@@ -6,6 +6,7 @@
 mod attempt;
 mod calls;
 mod first_round;
+mod hedge_memory;
 mod layout_retry;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The limit on the memory of the local records that reads hold while they wait for other replicas.
+//! The limit on the memory of the records that reads hold while they wait for other replicas.
 //!
 //! A record's size is unknown until it has been loaded. Loads from disk therefore have their own limit, and a large
 //! record that does not fit is dropped and loaded again once there is memory for it. Small records never wait for large ones.
@@ -11,7 +11,7 @@ use crate::dynamo::replica::LocalRead;
 
 /// The default limit on a value. A larger record counts as this size.
 const ASSUMED_BYTES: usize = 1 << 20;
-const SMALL_RECORD_BYTES: usize = 64 << 10;
+pub(super) const SMALL_RECORD_BYTES: usize = 64 << 10;
 /// The limit is at least this, so that disk reads can always overlap.
 const MIN_LIMIT: usize = 8 * ASSUMED_BYTES;
 
@@ -22,6 +22,8 @@ pub(super) struct ReadMemory {
     held: Arc<Semaphore>,
     /// Loads of unknown size.
     loads: Arc<Semaphore>,
+    /// Reads that fetch whole records from peers while their local record is loading.
+    pub(super) hedges: Arc<Semaphore>,
 }
 
 /// One read's share of [`ReadMemory`], released on drop.
@@ -33,7 +35,7 @@ pub(super) struct RecordPermit {
 impl ReadMemory {
     pub(super) fn new() -> Self {
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        Self { held: unlimited(), loads: unlimited() }
+        Self { held: unlimited(), loads: unlimited(), hedges: unlimited() }
     }
 
     /// Sets the limit. Call once, before the first read.
@@ -41,6 +43,8 @@ impl ReadMemory {
         let bytes = bytes.max(MIN_LIMIT);
         self.held.forget_permits(Semaphore::MAX_PERMITS.saturating_sub(bytes));
         self.loads.forget_permits(Semaphore::MAX_PERMITS - bytes / ASSUMED_BYTES);
+        // Such a read usually asks two peers.
+        self.hedges.forget_permits(Semaphore::MAX_PERMITS - bytes / ASSUMED_BYTES / 2);
     }
 
     /// Reserves memory for a record that is already loaded. Returns `None` if the read has to drop it and wait.

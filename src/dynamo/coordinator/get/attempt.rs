@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
 use super::first_round::{Due, FirstRound, LocalCopy, ReadContext, ReadTimer};
+use super::hedge_memory::HedgeMemory;
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
@@ -51,6 +52,7 @@ pub(super) struct ReadAttempt {
     invalidated: bool,
     /// The reservation for the local record, held until the read has a result or, if it arrives later, ends.
     memory: RecordPermit,
+    hedge_memory: HedgeMemory,
 }
 
 impl ReadAttempt {
@@ -98,6 +100,7 @@ impl ReadAttempt {
             epochs: GcEpochs { epoch: hints.epoch, ..NO_EPOCHS },
             invalidated: false,
             memory: RecordPermit::default(),
+            hedge_memory: HedgeMemory::NotNeeded,
         };
         let actions = attempt.core.start(started);
         attempt.perform(started, actions);
@@ -110,6 +113,7 @@ impl ReadAttempt {
             attempt.wait_for_answer(timer).await;
         }
         drop((open_quorum, std::mem::take(&mut attempt.memory)));
+        attempt.hedge_memory = HedgeMemory::NotNeeded;
         let Some(answer) = attempt.answer.take() else { return Ok(Err(attempt.epochs.sealed)) };
         let answer = answer.map(|found| Ok((found, attempt.divergent)));
         if !attempt.pending.is_empty() {
@@ -126,7 +130,14 @@ impl ReadAttempt {
 
     async fn wait_for_answer(&mut self, mut timer: ReadTimer) {
         while self.is_open() {
-            let event = timer.next_event(&mut self.pending).await;
+            let event = tokio::select! {
+                biased;
+                event = timer.next_event(&mut self.pending) => event,
+                () = self.hedge_memory.wait() => {
+                    self.hedge(self.now());
+                    continue;
+                }
+            };
             let now = self.now();
             if let Some(event) = event {
                 self.on_event(now, event);
@@ -166,6 +177,7 @@ impl ReadAttempt {
                 LocalCopy::Read(local) => Some(local),
             };
             let Some(local) = local else {
+                self.hedge_memory = HedgeMemory::Needed;
                 return self.pending.push(calls::load_local(&self.coordinator, &self.located));
             };
             Event::Loaded(local)
@@ -207,6 +219,9 @@ impl ReadAttempt {
     }
 
     fn hedge(&mut self, now: Mono) {
+        if !self.hedge_memory.try_reserve(&self.coordinator.inner.read_memory) {
+            return;
+        }
         let actions = self.core.on_hedge(now);
         if !actions.is_empty() {
             self.coordinator.inner.metrics.quorum.hedges.inc();
@@ -249,10 +264,12 @@ impl ReadAttempt {
                     return Vec::new();
                 }
                 self.epochs = all;
+                self.hedge_memory.on_reply(&reply);
                 self.core.on_reply(now, from, reply)
             }
             Event::Loaded(LocalReply { reply, epochs, memory }) => {
                 self.memory = memory;
+                self.hedge_memory.on_local_reply();
                 self.handle_event(now, Event::Replied(self.coordinator.inner.me, reply, epochs))
             }
             Event::Sealed(from) => {
