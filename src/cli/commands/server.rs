@@ -22,7 +22,7 @@ use crate::dynamo::cluster::JoinState;
 use crate::node::FaultHost;
 use crate::platform::env::Env;
 
-/// Longer than a peer's maximum reconnect backoff and heartbeat interval together.
+/// Covers the backoff and heartbeat interval of a member whose connections to this address were refused.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {

@@ -24,6 +24,10 @@ impl<T> Pending<T> {
         self.0.push(future);
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

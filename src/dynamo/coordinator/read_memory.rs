@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::dynamo::replica::LocalRead;
 
 /// The default limit on a value. A larger record counts as this size.
-const ASSUMED_BYTES: usize = 1 << 20;
+pub(super) const ASSUMED_BYTES: usize = 1 << 20;
 pub(super) const SMALL_RECORD_BYTES: usize = 64 << 10;
 /// The limit is at least this, so that disk reads can always overlap.
 const MIN_LIMIT: usize = 8 * ASSUMED_BYTES;
@@ -22,7 +22,7 @@ pub(super) struct ReadMemory {
     held: Arc<Semaphore>,
     /// Loads of unknown size.
     loads: Arc<Semaphore>,
-    /// Reads that fetch whole records from peers while their local record is loading.
+    /// Bytes of the records that reads fetch from peers while their local record is loading.
     pub(super) hedges: Arc<Semaphore>,
 }
 
@@ -43,8 +43,7 @@ impl ReadMemory {
         let bytes = bytes.max(MIN_LIMIT);
         self.held.forget_permits(Semaphore::MAX_PERMITS.saturating_sub(bytes));
         self.loads.forget_permits(Semaphore::MAX_PERMITS - bytes / ASSUMED_BYTES);
-        // Such a read usually asks two peers.
-        self.hedges.forget_permits(Semaphore::MAX_PERMITS - bytes / ASSUMED_BYTES / 2);
+        self.hedges.forget_permits(Semaphore::MAX_PERMITS.saturating_sub(bytes));
     }
 
     /// Reserves memory for a record that is already loaded. Returns `None` if the read has to drop it and wait.

@@ -103,6 +103,11 @@ impl ReadAttempt {
             hedge_memory: HedgeMemory::NotNeeded,
         };
         let actions = attempt.core.start(started);
+        if ranking.local().is_some()
+            && matches!(actions[..], [GetAction::Ask { to, .. }] if to == read.coordinator.inner.me)
+        {
+            attempt.hedge_memory = HedgeMemory::Needed;
+        }
         attempt.perform(started, actions);
         for (at, event) in received {
             attempt.on_event(at, event);
@@ -130,6 +135,10 @@ impl ReadAttempt {
 
     async fn wait_for_answer(&mut self, mut timer: ReadTimer) {
         while self.is_open() {
+            // While memory is reserved, one of the pending steps is the local load.
+            if self.pending.len() == 1 {
+                self.hedge_memory.release_unused();
+            }
             let event = tokio::select! {
                 biased;
                 event = timer.next_event(&mut self.pending) => event,
@@ -177,7 +186,6 @@ impl ReadAttempt {
                 LocalCopy::Read(local) => Some(local),
             };
             let Some(local) = local else {
-                self.hedge_memory = HedgeMemory::Needed;
                 return self.pending.push(calls::load_local(&self.coordinator, &self.located));
             };
             Event::Loaded(local)
@@ -264,12 +272,12 @@ impl ReadAttempt {
                     return Vec::new();
                 }
                 self.epochs = all;
-                self.hedge_memory.on_reply(&reply);
+                self.hedge_memory.count(&reply);
                 self.core.on_reply(now, from, reply)
             }
             Event::Loaded(LocalReply { reply, epochs, memory }) => {
                 self.memory = memory;
-                self.hedge_memory.on_local_reply();
+                self.hedge_memory = HedgeMemory::NotNeeded;
                 self.handle_event(now, Event::Replied(self.coordinator.inner.me, reply, epochs))
             }
             Event::Sealed(from) => {

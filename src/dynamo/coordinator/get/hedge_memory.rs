@@ -8,10 +8,12 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::dynamo::coordinator::read_memory::{ReadMemory, SMALL_RECORD_BYTES};
+use crate::dynamo::coordinator::read_memory::{ASSUMED_BYTES, ReadMemory, SMALL_RECORD_BYTES};
 use crate::platform::env::BoxFuture;
-use crate::protocol::causality::encode_object;
 use crate::protocol::quorum::ReplicaReply;
+
+/// The first hedge usually asks two peers.
+const RESERVED_BYTES: u32 = 2 * ASSUMED_BYTES as u32;
 
 /// One read's reservation for the replies to its hedges.
 pub(super) enum HedgeMemory {
@@ -20,7 +22,8 @@ pub(super) enum HedgeMemory {
     /// A hedge is due, and waits for other reads.
     Waiting(BoxFuture<'static, Option<OwnedSemaphorePermit>>),
     Reserved {
-        _permit: Option<OwnedSemaphorePermit>,
+        permit: OwnedSemaphorePermit,
+        used: usize,
     },
 }
 
@@ -28,9 +31,10 @@ impl HedgeMemory {
     /// Returns whether the read may hedge now. Otherwise it may once [`Self::wait`] completes.
     pub(super) fn try_reserve(&mut self, memory: &ReadMemory) -> bool {
         if matches!(self, Self::Needed) {
-            *self = match Arc::clone(&memory.hedges).try_acquire_owned() {
-                Ok(permit) => Self::Reserved { _permit: Some(permit) },
-                Err(_) => Self::Waiting(Box::pin(Arc::clone(&memory.hedges).acquire_owned().map(Result::ok))),
+            let hedges = || Arc::clone(&memory.hedges);
+            *self = match hedges().try_acquire_many_owned(RESERVED_BYTES) {
+                Ok(permit) => Self::Reserved { permit, used: 0 },
+                Err(_) => Self::Waiting(Box::pin(hedges().acquire_many_owned(RESERVED_BYTES).map(Result::ok))),
             };
         }
         !matches!(self, Self::Waiting(_))
@@ -39,27 +43,24 @@ impl HedgeMemory {
     /// Completes only when a waiting hedge gets its reservation. Cancel-safe.
     pub(super) async fn wait(&mut self) {
         let Self::Waiting(permit) = self else { return std::future::pending().await };
-        *self = Self::Reserved { _permit: permit.await };
+        *self = permit.await.map_or(Self::NotNeeded, |permit| Self::Reserved { permit, used: 0 });
     }
 
-    /// Cancels a waiting hedge, because the read now asks its peers anyway.
-    pub(super) fn on_local_reply(&mut self) {
-        if !matches!(self, Self::Reserved { .. }) {
-            *self = Self::NotNeeded;
+    /// Counts the values in a peer's reply, unless they are small.
+    pub(super) fn count(&mut self, reply: &ReplicaReply) {
+        let Self::Reserved { used, .. } = self else { return };
+        let (ReplicaReply::Object(object) | ReplicaReply::Record(object, _)) = reply else { return };
+        let payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
+        let bytes: usize = payloads.filter_map(|payload| Some(payload.value.as_ref()?.len())).sum();
+        if bytes > SMALL_RECORD_BYTES {
+            *used += bytes;
         }
     }
 
-    /// Releases the reservation for a small record, so that a read that cannot reach its quorum blocks no others.
-    pub(super) fn on_reply(&mut self, reply: &ReplicaReply) {
-        let is_small = || match reply {
-            ReplicaReply::Object(object) | ReplicaReply::Record(object, _) => {
-                encode_object(object).len() <= SMALL_RECORD_BYTES
-            }
-            ReplicaReply::Nothing => true,
-            ReplicaReply::Same | ReplicaReply::NoVote(_) => false,
-        };
-        if matches!(self, Self::Reserved { .. }) && is_small() {
-            *self = Self::NotNeeded;
+    /// Call once no peer's reply is outstanding, so that a read that waits for a hung disk blocks no others.
+    pub(super) fn release_unused(&mut self) {
+        if let Self::Reserved { permit, used } = self {
+            drop(permit.split(permit.num_permits().saturating_sub(*used)));
         }
     }
 }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hedge_waits_until_another_read_ends_or_finds_a_small_record() {
+    fn hedge_waits_until_another_read_ends_or_needs_no_memory() {
         let memory = ReadMemory::new();
         memory.limit_to(8 << 20);
         let mut reads = [(); 7].map(|()| HedgeMemory::Needed);
@@ -77,16 +78,15 @@ mod tests {
             reads.each_mut().map(|read| read.try_reserve(&memory)),
             [true, true, true, true, false, false, false]
         );
-        let [mut large, mut small, _third, _fourth, mut loaded, mut next, mut last] = reads;
+        let [first, mut empty, _third, _fourth, mut cancelled, mut next, mut last] = reads;
         let is_woken = |read: &mut HedgeMemory| read.wait().now_or_never().is_some();
-        large.on_local_reply();
-        assert!(!is_woken(&mut loaded) && !is_woken(&mut next) && !is_woken(&mut last));
+        empty.count(&ReplicaReply::Nothing);
+        assert!(!is_woken(&mut cancelled) && !is_woken(&mut next) && !is_woken(&mut last));
 
-        loaded.on_local_reply();
-        assert!(loaded.try_reserve(&memory));
-        small.on_reply(&ReplicaReply::Nothing);
+        drop(cancelled);
+        empty.release_unused();
         assert!(is_woken(&mut next) && !is_woken(&mut last));
-        drop(large);
+        drop(first);
         assert!(is_woken(&mut last) && !is_woken(&mut next));
     }
 }
