@@ -379,11 +379,11 @@ larger machine. To try anyway, for example with swap, set QUORATE_BUILD_MEMORY_M
 # Selects the Cargo profile of the build $1, and limits cargo's jobs to the memory. Ends the script if it cannot be enough.
 select_build() {
   case $1 in
-    dev) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4700 300) ;;
+    dev) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4900 300) ;;
     release | dist) PROFILE=$1 CARGO_BUILD_JOBS=$(job_count 5500 600) ;;
     # A second job can compile the unit tests beside the library.
-    tests) PROFILE=release CARGO_BUILD_JOBS=$(job_count 5500 5000) ;;
-    checks) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 3900 3600) ;;
+    tests) PROFILE=release CARGO_BUILD_JOBS=$(job_count 5600 5300) ;;
+    checks) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4000 3800) ;;
   esac || exit
   export CARGO_BUILD_JOBS
 }
