@@ -63,17 +63,11 @@ pub struct PendingTransfer {
 /// owners that have a write cannot fall.
 #[must_use]
 pub fn must_resync(older: &LayoutReplicaSet<'_>, newer: &LayoutReplicaSet<'_>, owner: StoreId) -> bool {
-    let fewer = |before: &BTreeSet<StoreId>, after: &BTreeSet<StoreId>| {
-        after.difference(before).count() < before.difference(after).count()
-    };
-    let owners_in = |at: &LayoutReplicaSet<'_>, region: &str| -> BTreeSet<StoreId> {
-        at.regions.iter().filter(|r| r.region == region).flat_map(|r| r.owners.iter().copied()).collect()
-    };
-    let home = newer.regions.iter().find(|region| region.owners.contains(&owner)).map(|region| region.region);
-    fewer(&older.stores().collect(), &newer.stores().collect())
-        || home.is_some_and(|home| {
-            let before = owners_in(older, home);
-            !before.contains(&owner) || fewer(&before, &owners_in(newer, home))
+    let home = newer.regions.iter().find(|region| region.owners.contains(&owner));
+    newer.stores().count() < older.stores().count()
+        || home.is_some_and(|after| {
+            let before = older.regions.iter().find(|before| before.region == after.region);
+            before.is_none_or(|before| !before.owners.contains(&owner) || after.owners.len() < before.owners.len())
         })
 }
 
