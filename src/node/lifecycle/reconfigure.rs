@@ -63,7 +63,7 @@ impl Reloader {
             && !current_secrets.contains(signing_secret)
         {
             let problem = "starts with a new secret that other nodes may not accept yet; first add it as the second line on \
-             every node, then move it to the first";
+             every node, then move it to the first. To correct a wrong secret, restart this node";
             return Err(ConfigError::new("cluster.secret_file", problem));
         }
         let changed = *secrets != current_secrets;

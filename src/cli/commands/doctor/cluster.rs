@@ -79,6 +79,10 @@ async fn probe_endpoints(args: &AdminArgs) -> Vec<Endpoint> {
         let answers = match client(&connection, |_| {}) {
             Err(failure) => Err(Finding::failed("endpoints", failure.text, failure.next)),
             Ok(client) => match client.owners(id).await {
+                Err(error) if error.code == ErrorCode::NotServing => {
+                    let text = format!("{url} is not serving clients: {}", error.detail);
+                    Err(Finding::failed("endpoints", text, format!("quorate status --endpoint {}", quoted(url))))
+                }
                 // A denial also proves that the node responds.
                 Err(error) if error.code != ErrorCode::Unauthorized => {
                     let next = "start a node there, or name another with --endpoint; `quorate dev` starts a cluster";
@@ -144,7 +148,7 @@ fn check_members(probes: &[MemberProbe]) -> Vec<Finding> {
     }
     let answered: Vec<(&MemberProbe, &Status)> =
         probes.iter().filter_map(|probe| Some((probe, probe.status.as_ref().ok()?))).collect();
-    if findings.is_empty() {
+    if findings.is_empty() && !answered.is_empty() {
         let text = match answered.len() {
             1 => "the only member answers".to_owned(),
             count => format!("all {count} answer"),
