@@ -165,7 +165,14 @@ fn wiped_seeds_create_no_second_cluster_beside_a_surviving_member() {
             assert!(reason.contains("n2:7402 belongs to an existing cluster"), "{reason}");
 
             cluster.stop(2).await.unwrap();
-            assert!(cluster.until(20 * SECOND, || (0..2).all(serves)).await, "the old cluster has stopped");
+            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "a stopped member may return");
+            cluster.start(2).await.unwrap();
+            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "the member has returned");
+
+            cluster.stop(2).await.unwrap();
+            cluster.disk(2, |disk| disk.wipe());
+            cluster.start(2).await.unwrap();
+            assert!(cluster.until(20 * SECOND, || (0..2).all(serves)).await, "the old cluster has no data left");
             cluster.end();
         });
     }

@@ -178,10 +178,12 @@ impl ClusterService {
             Err(error) => return self.refuse_to_serve(format!("the data directory cannot be read: {error}")),
         };
         let BootstrapOptions { me, terms, .. } = inner.options.clone();
-        if directory == DirectoryContents::Fresh && self.resolves_seeds() {
+        let is_fresh = directory == DirectoryContents::Fresh;
+        if is_fresh && self.resolves_seeds() {
             inner.seed_lookup.start(&inner.manager);
         }
-        let terms = BootstrapParams { seeds: self.current_seeds(), ..terms };
+        let seeds = if is_fresh { self.seeds_for_round(None).await } else { self.current_seeds() };
+        let terms = BootstrapParams { seeds, ..terms };
         let fleet_time = inner.is_fleet.then(|| inner.env.clock.wall());
         let release = self.wants_format_5().then(Release::current);
         let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, fleet_time, release);
@@ -208,16 +210,38 @@ impl ClusterService {
                     if let Some(chain) = discovery.and_then(Discovery::end_round) {
                         return self.become_guest(chain).await;
                     }
-                    if inner.manager.join_state() != JoinState::Waiting(why.clone()) {
-                        info!(why = why, "not in a cluster yet");
-                    }
-                    inner.manager.set_join_state(JoinState::Waiting(why));
-                    inner.env.clock.sleep(PROBE_INTERVAL).await;
-                    let seeds = self.founders(discovery);
+                    self.wait(why).await;
+                    let seeds = self.seeds_for_round(discovery).await;
                     self.advance(|bootstrap| bootstrap.begin_round_with(seeds, inner.env.clock.wall()))
                 }
                 BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
             };
+        }
+    }
+
+    /// Publishes why this node is in no cluster, and sleeps until the next round.
+    async fn wait(&self, why: String) {
+        let Inner { env, manager, .. } = &*self.inner;
+        if manager.join_state() != JoinState::Waiting(why.clone()) {
+            info!(why = why, "not in a cluster yet");
+        }
+        manager.set_join_state(JoinState::Waiting(why));
+        env.clock.sleep(PROBE_INTERVAL).await;
+    }
+
+    /// Returns the seeds of the next round. A sole seed creates a cluster without a probe, so it waits for survivors here.
+    async fn seeds_for_round(&self, discovery: Option<&Discovery<'_>>) -> Vec<String> {
+        let Inner { env, peers, survivors, is_fleet, options, .. } = &*self.inner;
+        loop {
+            let seeds = self.founders(discovery);
+            if *is_fleet || seeds != [options.me.peer_address.as_str()] {
+                return seeds;
+            }
+            let delay = survivors.delay_reason(env.clock.now());
+            match survivors.check(peers, &seeds, PROBE_TIMEOUT).await.or(delay) {
+                Some(why) => self.wait(why).await,
+                None => return seeds,
+            }
         }
     }
 
@@ -321,9 +345,9 @@ impl ClusterService {
         // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
         let position = self.inner.seeds.lock().advertised().iter().position(|seed| *seed == options.me.peer_address);
         let checks_survivors = !is_fleet && position.is_some();
-        let is_too_early = !is_fleet && position == Some(0) && survivors.may_still_connect(env.clock.now());
-        let awaited = if is_too_early { "a moment, in case a cluster already exists" } else { "the seeds to answer" };
-        let mut next = BootstrapStep::Wait { why: format!("waiting for {awaited}") };
+        let delay = survivors.delay_reason(env.clock.now()).filter(|_| !is_fleet && position == Some(0));
+        let is_too_early = delay.is_some();
+        let mut next = BootstrapStep::Wait { why: delay.unwrap_or_else(|| "waiting for the seeds to answer".into()) };
         while let Some((seed, mut result, address)) = probes.next().await {
             if is_too_early && matches!(result, ProbeResult::Fresh { .. }) {
                 continue;

@@ -1,8 +1,8 @@
 //! Keeps wiped seeds from creating a second cluster beside members that are not seeds.
 //!
 //! Those members keep connecting to the seeds' addresses. A seed that has met one does not help to create a cluster until
-//! that member has stopped or is empty too. Silence proves neither. The first seed can delay the bootstrap, so that they
-//! have time to connect.
+//! that member has lost its data too. A member that is silent or stopped may return. The first seed can delay the
+//! bootstrap, so that the members have time to connect.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,8 +24,9 @@ impl Survivors {
         Self { forbid_bootstrap: AtomicBool::new(false), expected_by }
     }
 
-    pub(super) fn may_still_connect(&self, now: Mono) -> bool {
-        now < self.expected_by
+    /// Returns the reason to wait while a member may still connect.
+    pub(super) fn delay_reason(&self, now: Mono) -> Option<String> {
+        (now < self.expected_by).then(|| "waiting for a moment, in case a cluster already exists".into())
     }
 
     /// Returns the result of the last [`Self::check`].
@@ -33,19 +34,23 @@ impl Survivors {
         self.forbid_bootstrap.load(Ordering::Acquire)
     }
 
-    /// Queries a member that this node has met, and returns the reason to wait unless that member is gone.
+    /// Queries the members that this node has met, and returns the reason to wait unless all have lost their data.
     pub(super) async fn check(&self, peers: &Peers, seeds: &[String], timeout: Duration) -> Option<String> {
-        let address = peers.handshakes().member_outside(seeds);
-        self.forbid_bootstrap.store(address.is_some(), Ordering::Release);
-        let address = address?;
-        let result = peers.call_address(&address, RequestBody::Layouts(Layouts { since: 0 }), timeout).await;
-        if result.map_or_else(|error| error.found_no_listener(), |answer| answer.from.cluster.is_none()) {
+        while let Some((address, store)) = peers.handshakes().member_outside(seeds) {
+            self.forbid_bootstrap.store(true, Ordering::Release);
+            let result = peers.call_address(&address, RequestBody::Layouts(Layouts { since: 0 }), timeout).await;
+            // A member that is starting names no cluster either, but it has kept its store ID.
+            let is_wiped = result.is_ok_and(|answer| answer.from.cluster.is_none() && answer.from.store != store);
+            if !is_wiped {
+                return Some(format!(
+                    "no seed has answered as a member, but the node at {address} belongs to an existing cluster. To \
+                     rejoin that cluster, add its address to node.seeds. To create a new one, stop that node and \
+                     restart the seeds"
+                ));
+            }
             peers.handshakes().forget_member(&address);
-            return None;
         }
-        Some(format!(
-            "no seed has answered as a member, but the node at {address} belongs to an existing cluster. To rejoin that \
-             cluster, add its address to node.seeds. To create a new one, stop that node and restart the seeds"
-        ))
+        self.forbid_bootstrap.store(false, Ordering::Release);
+        None
     }
 }

@@ -1,8 +1,9 @@
 //! Evidence from handshakes that a starting node needs before it creates a cluster or reports readiness.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::platform::transport::{CallError, Hello};
+use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
 
 /// Limit of the recorded addresses of members.
@@ -11,7 +12,7 @@ const MAX_ADDRESSES: usize = 1024;
 /// The results of this process's handshakes.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    members: Mutex<BTreeSet<String>>,
+    members: Mutex<BTreeMap<String, StoreId>>,
     authentication_failure: Mutex<Option<CallError>>,
 }
 
@@ -19,13 +20,14 @@ impl Handshakes {
     pub(super) fn record_peer(&self, me: &Hello, peer: &Hello) {
         let mut members = self.members.lock();
         if me.cluster.is_none() && peer.cluster.is_some() && members.len() < MAX_ADDRESSES {
-            members.insert(peer.peer_address.clone());
+            members.insert(peer.peer_address.clone(), peer.store);
         }
     }
 
-    /// Returns the address of a cluster member that this node has met while it was empty, other than a seed.
-    pub(crate) fn member_outside(&self, seeds: &[String]) -> Option<String> {
-        self.members.lock().iter().find(|address| !seeds.contains(address)).cloned()
+    /// Returns the address and store of a cluster member that this node has met while it was empty, other than a seed.
+    pub(crate) fn member_outside(&self, seeds: &[String]) -> Option<(String, StoreId)> {
+        let members = self.members.lock();
+        members.iter().find(|(address, _)| !seeds.contains(address)).map(|(address, store)| (address.clone(), *store))
     }
 
     pub(crate) fn forget_member(&self, address: &str) {

@@ -30,7 +30,7 @@ pub struct NodeOptions {
     /// The format version that an upgraded cluster starts once every member can read it (`cluster.min_format_version`).
     /// That rules out a downgrade. The only value is 5, which compresses most data with zstd.
     pub min_format_version: Option<u16>,
-    /// Time after its start before which the first of several seeds creates no cluster. If all seeds have lost their data,
+    /// Time after its start before which the first seed creates no cluster. If all seeds have lost their data,
     /// this lets a surviving member connect and prevent a second cluster. The default is zero, `quorate server` uses two
     /// seconds, and a fleet ignores it.
     pub bootstrap_delay: Duration,
