@@ -20,7 +20,8 @@ section_upgrade() {
 
 # Packages a release with its own script and units. Its binary is that of scripts/test upgrade.
 package_release() (
-  prepare release
+  prepare tests
+  use_test_build
   need_released_binary "$1"
   sources=$(mktemp -d)
   git archive "$(commit_of "$1")" | tar -x -C "$sources"
