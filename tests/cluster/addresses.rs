@@ -239,3 +239,34 @@ async fn growing_from_one_node_refuses_no_request() {
         _ = servers[0].wait_for("both have joined", joined) => {}
     }
 }
+
+#[tokio::test]
+async fn nodes_that_first_ran_without_seeds_report_that_they_are_separate_clusters() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let mut servers = three_nodes(root.path());
+    for server in &mut servers {
+        let seeds = std::mem::take(&mut server.seeds);
+        server.start();
+        server.wait_until_ready().await;
+        assert!(server.terminate().success());
+        server.seeds = seeds;
+    }
+    servers.iter_mut().for_each(Server::start);
+    for server in &servers {
+        server.wait_for("it reports a seed in another cluster", has_warning("foreign_seed")).await;
+    }
+
+    // The operator keeps the first node's cluster.
+    let (first, others) = servers.split_first_mut().unwrap();
+    first.client().put(id("kept"), "1".into(), write(Level::One)).await.unwrap();
+    others.iter_mut().for_each(Server::kill);
+    for server in others.iter_mut() {
+        server.wipe();
+        server.start();
+    }
+    for server in &servers {
+        server.wait_until_up(3).await;
+        server.wait_for("it no longer warns", |status| !has_warning("foreign_seed")(status)).await;
+    }
+    assert_eq!(value(&servers[2].client(), "kept", Level::All).await.as_deref(), Some("1"));
+}

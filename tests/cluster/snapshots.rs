@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate::client::Client;
 use quorate::kv::admin::layouts::OperationView;
-use quorate::kv::admin::{SnapshotRequest, SnapshotView};
+use quorate::kv::admin::{SnapshotRequest, SnapshotView, Status};
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
 use quorate::quorum::Level;
 use quorate::types::{Bucket, Key, ObjectId};
@@ -221,7 +221,10 @@ async fn snapshot_restores_as_an_independent_cluster() {
     assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{clusters:?}");
     start_all(&mut again).await;
     for server in &again {
-        server.wait_for("all is merged", |status| status.attention.is_empty()).await;
+        let warns_only_of_seeds = |status: &Status| {
+            !status.attention.is_empty() && status.attention.iter().all(|warning| warning.code == "foreign_seed")
+        };
+        server.wait_for("all is merged", warns_only_of_seeds).await;
     }
     let restored = again[2].client();
     for key in 0..=KEYS {

@@ -142,6 +142,8 @@ struct Inner {
     metrics: Arc<Metrics>,
     /// The seeds, without those that turned out to lead to this node.
     seeds: ArcSwap<Vec<String>>,
+    /// The seeds that belonged to another cluster at the last exchange.
+    foreign_seeds: Mutex<BTreeSet<String>>,
     started_at: Wall,
     admin_address: OnceLock<String>,
     view: Mutex<Option<GossipView>>,
@@ -184,6 +186,7 @@ impl Gossiper {
                 buckets,
                 metrics,
                 seeds: ArcSwap::from_pointee(seeds),
+                foreign_seeds: Mutex::default(),
                 started_at,
                 admin_address: OnceLock::new(),
                 view,
@@ -271,6 +274,10 @@ impl Gossiper {
         let text = self.attribute(node, MEMORY)?;
         let (pressure, time) = text.split_once(' ')?;
         Some(MemoryReport { is_under_pressure: pressure.parse().ok()?, forgotten_until: Wall(time.parse().ok()?) })
+    }
+
+    pub(crate) fn foreign_seeds(&self) -> Vec<String> {
+        self.inner.foreign_seeds.lock().iter().cloned().collect()
     }
 
     fn attribute(&self, node: NodeId, name: &str) -> Option<String> {
@@ -378,8 +385,13 @@ impl Gossiper {
         metrics.gossip.rounds.inc();
         let exchanges = chosen.into_iter().map(|address| {
             let expect = stores.get(address).copied();
+            let is_seed = seeds.contains(&address);
             async move {
-                if let Err(error) = self.exchange(address, expect).await {
+                let result = self.exchange(address, expect).await;
+                if is_seed {
+                    self.record_seed(address, &result);
+                }
+                if let Err(error) = result {
                     self.inner.metrics.gossip.failures.inc();
                     debug!(address, failed = %error, "gossip exchange failed");
                     if matches!(error, ExchangeError::Call(error) if error.reached_self()) {
@@ -391,6 +403,15 @@ impl Gossiper {
             }
         });
         join_all(exchanges).await;
+    }
+
+    fn record_seed(&self, seed: &str, result: &Result<(), ExchangeError>) {
+        let mut foreign_seeds = self.inner.foreign_seeds.lock();
+        if !matches!(result, Err(ExchangeError::Call(CallError::OtherCluster(_)))) {
+            foreign_seeds.remove(seed);
+        } else if foreign_seeds.insert(seed.to_owned()) {
+            warn!(seed, "a seed belongs to another cluster, which shares no data with this node");
+        }
     }
 
     async fn exchange(&self, address: &str, expect: Option<StoreId>) -> Result<(), ExchangeError> {

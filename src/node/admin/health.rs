@@ -565,6 +565,15 @@ impl HealthCheck<'_> {
         if let Some(reason) = single_node_warning(layout, seeds) {
             list.add("alone", reason);
         }
+        // A fleet's seed names can lead to an address that another fleet has reused.
+        for seed in self.node.gossiper.foreign_seeds().iter().filter(|_| self.node.fleet.is_none()) {
+            let text = format!(
+                "seed {seed} belongs to another cluster, which shares no data with this node. If the seed is wrong, \
+                 correct node.seeds. Otherwise choose the cluster to keep, export any data that you need from the \
+                 other, and restart its nodes with empty data directories"
+            );
+            list.add("foreign_seed", text);
+        }
     }
 }
 
