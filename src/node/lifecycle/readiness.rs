@@ -184,6 +184,9 @@ impl ReadinessMonitor {
         }
         let block = self.node.replica.identity().write_block_reason().filter(|_| !health.is_read_only());
         gaps.extend(block.map(|reason| format!("this node cannot coordinate writes: {reason}")));
+        if self.node.replica.file_damage().is_some() {
+            gaps.push("this node's store is damaged, and needs a salvage".into());
+        }
         let quarantined = health.quarantined().len();
         if quarantined > 0 {
             gaps.push(format!(

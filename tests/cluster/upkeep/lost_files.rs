@@ -110,6 +110,8 @@ async fn lost_table_is_noticed_without_a_request() {
     let server = &with_many_tables(1, root.path()).await[0];
     remove(&value_tables(&server.directory.join("store"))[0]);
     server.wait_for("it reports the damage", |status| has_warning(status, "disk_damaged")).await;
+    let (_, body) = server.readyz().await.unwrap();
+    assert!(body.contains("store is damaged"), "a rolling restart would go on to the next node: {body}");
 }
 
 /// Rewrites a part's checksums, as if its files had been damaged before the snapshot.
