@@ -130,8 +130,9 @@ impl std::fmt::Display for JoinDeclined {
             Self::Clash { name, with } => {
                 write!(
                     f,
-                    "{name} cannot join: member {with} has the same name or address; configure a unique name and \
-                 address"
+                    "{name} cannot join: member {with} has the same name or address. If it takes the place of that \
+                     member, plan the change with `quorate layout plan --replace {with}={name}`; otherwise configure \
+                     a unique name and address"
                 )
             }
             Self::OldIsUp(name) => {
