@@ -119,7 +119,13 @@ reboot_machine() {
 }
 
 remove_package() {
+  # The removal must also stop a backup that is still running.
   run_on alpha <<'END'
+mkdir /etc/systemd/system/quorate-backup.service.d
+printf '[Service]\nExecStartPre=sleep 1h\n' >/etc/systemd/system/quorate-backup.service.d/override.conf
+systemctl daemon-reload
+systemctl start --no-block quorate-backup
+timeout 60 sh -c 'until pgrep -u quorate -x sleep; do sleep 1; done'
 apt-get remove -y -qq quorate
 if pgrep -a -u quorate || find /etc/systemd/system -type l -name 'quorate*' | grep .; then exit 1; fi
 test -s /etc/quorate/quorate.toml

@@ -144,7 +144,9 @@ use_namespace() { kubectl config set-context test --namespace "$1"; }
 
 has_pods() {
   kubectl get pods --selector "$1" -o json | jq -e --argjson count "$2" '.items | length == $count
-    and all(.[]; .status.containerStatuses[0].ready and (.metadata.deletionTimestamp | not))' || ! kubectl get pods
+    and all(.[]; .status.containerStatuses[0].ready and (.metadata.deletionTimestamp | not))' && return
+  kubectl get pods
+  return 1
 }
 
 # Runs a kubectl command, and waits until $WORKLOAD has exactly its desired pods, all ready. $PODS selects them.

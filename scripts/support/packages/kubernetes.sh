@@ -37,10 +37,17 @@ admin_in_pod() { kubectl exec quorate-0 -- quorate "$@" --admin-token-file /run/
 allows_evictions() { prints "^$1\$" kubectl get pdb -o 'jsonpath={..status.disruptionsAllowed}'; }
 
 lose_volume() {
+  local address
   add_volumes
+  # The last line may be incomplete.
+  head -n -1 client.writes >rebuilt.writes
   kubectl delete pvc data-quorate-0 --wait=false
   change kubectl delete pod quorate-0
   prints 'wiped, restored or replaced' kubectl logs quorate-0
+  # A quorum read would succeed even if the new replica were empty.
+  address=$(kubectl get pod quorate-0 -o 'jsonpath={.status.podIP}')
+  sed -i "s|//[^:]*|//$address|; s|\$|\&r=1|" rebuilt.writes
+  verify_writes rebuilt
 }
 
 shrink_stateful_set() {
