@@ -86,6 +86,16 @@ fn put(bucket: &str, key: usize, headers: &str) -> String {
     )
 }
 
+fn get(bucket: &str, key: usize, options: &str) -> String {
+    format!("GET /v1/kv/{bucket}/{key}?timeout=30s{options} HTTP/1.1\r\nHost: x\r\n\r\n")
+}
+
+/// Fills the record cache of every replica first, because the coordinator may pick other replicas than last time.
+async fn count_cached_gets(stream: &mut TcpStream) -> usize {
+    count(stream, |key| get("plain", key, "&r=3")).await;
+    count(stream, |key| get("plain", key, "")).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_requests_stay_within_their_allocation_limits() {
     if isolation::ran_in_child_process() {
@@ -97,16 +107,15 @@ async fn quorum_requests_stay_within_their_allocation_limits() {
     let nodes = three_durable_nodes(dir.path()).await;
     let mut stream = TcpStream::connect(nodes[0].client_addr().unwrap()).await.unwrap();
     let idempotent_put = |key| put("idempotent", key, &format!("Idempotency-Key: request-{key}\r\n"));
-    let get = |bucket, key| format!("GET /v1/kv/{bucket}/{key}?timeout=30s HTTP/1.1\r\nHost: x\r\n\r\n");
     let cache = nodes[0].open_bucket("cache").unwrap();
     cache.configure(serde_json::json!({"role": "cache", "ttl": "1h"})).await.unwrap();
     count(&mut stream, |key| put("cache", key, "")).await;
     let counts = [
         ("PUT", count(&mut stream, |key| put("plain", key, "")).await, PUT_LIMIT),
         ("PUT with an Idempotency-Key", count(&mut stream, idempotent_put).await, IDEMPOTENT_PUT_LIMIT),
-        ("GET", count(&mut stream, |key| get("plain", key)).await, GET_LIMIT),
-        ("second GET", count(&mut stream, |key| get("plain", key)).await, CACHED_GET_LIMIT),
-        ("cache hit", count(&mut stream, |key| get("cache", key)).await, CACHE_HIT_LIMIT),
+        ("GET", count(&mut stream, |key| get("plain", key, "")).await, GET_LIMIT),
+        ("second GET", count_cached_gets(&mut stream).await, CACHED_GET_LIMIT),
+        ("cache hit", count(&mut stream, |key| get("cache", key, "")).await, CACHE_HIT_LIMIT),
     ];
     drop(stream);
     embedded::stop(nodes).await;
