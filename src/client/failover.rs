@@ -22,7 +22,9 @@ use super::retry::{Failure, Retry, RetryDecision, is_rate_limited};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
+use crate::kv::context_read::lacks_replicas;
 use crate::kv::{Error, Outcome, wire};
+use crate::platform::request::RequestContext;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::Mono;
 
@@ -30,6 +32,10 @@ use crate::protocol::types::Mono;
 const GRACE: Duration = Duration::from_millis(250);
 /// Further delay after a refusal by a `max_rate`. A node saves up the rate of one second, so this wastes none.
 pub(super) const RATE_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(500) };
+
+fn is_optional() -> bool {
+    RequestContext::read(|context| Some(context.is_optional)).unwrap_or(false)
+}
 
 impl Client {
     /// Returns a client for a bulk command, which a `max_rate` slows down however long that takes.
@@ -169,10 +175,14 @@ impl Client {
                 Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
             };
             let is_limited = matches!(&failure, Failure::Rejected(error) if is_rate_limited(error));
+            let is_unavailable = matches!(&failure, Failure::Rejected(error) if lacks_replicas(error.code));
             match retry.on_failure(failure) {
                 // A write still in flight on another node may yet be applied.
                 RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
                 RetryDecision::GiveUp(error) => return Err(Error { outcome: Outcome::Unknown, ..error }),
+                RetryDecision::Again if is_unavailable && started >= targets.len() && is_optional() => {
+                    return Err(retry.final_error());
+                }
                 RetryDecision::Again => {}
             }
             let wait = if is_limited {

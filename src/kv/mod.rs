@@ -29,6 +29,7 @@ mod changes;
 #[cfg(feature = "redis")]
 pub(crate) mod clients;
 mod compat;
+pub(crate) mod context_read;
 mod convert;
 pub(crate) mod defaults;
 mod elements;

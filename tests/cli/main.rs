@@ -9,6 +9,7 @@ mod bench;
 mod buckets;
 mod commands;
 mod config;
+mod deletes;
 mod doctor;
 mod everyday;
 mod examples;

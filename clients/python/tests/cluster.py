@@ -46,8 +46,8 @@ def quorate(*arguments, cwd=None):
 
 
 class Cluster:
-    def __init__(self, directory: Path, size=3, settings=(), scheme="http"):
-        self.directory, self._settings = directory, settings
+    def __init__(self, directory: Path, size=3, settings=(), scheme="http", flags=()):
+        self.directory, self._settings, self._flags = directory, settings, flags
         base, self._reservation = reserve_ports()
         self.ports = [base + 10 * node for node in range(size)]
         self.endpoints = [f"{scheme}://127.0.0.1:{port}" for port in self.ports]
@@ -66,7 +66,7 @@ class Cluster:
 
     def start(self, node):
         port, seeds = self.ports[node], ",".join(f"127.0.0.1:{port + 2}" for port in self.ports)
-        command = [BINARY, "server", f"--name=n{node + 1}", f"--data-dir=n{node + 1}"]
+        command = [BINARY, "server", f"--name=n{node + 1}", f"--data-dir=n{node + 1}", *self._flags]
         for offset, listener in enumerate(["client", "admin", "peer"]):
             command.append(f"--{listener}-listen=127.0.0.1:{port + offset}")
         for setting in [f"node.seeds={seeds}", "node.disk_reserve=64MiB", *self._settings]:

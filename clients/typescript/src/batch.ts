@@ -1,16 +1,24 @@
 // Batches. A node runs the operations of one request concurrently, so those on one key are sent in successive rounds.
 
 import { text } from './codecs.js';
+import type { ContextRead } from './context-read.js';
 import type { Core } from './core.js';
 import { decodeProblem, decodeRead, decodeWrite, type Reply, required, type WireResult } from './decode.js';
 import type { Document } from './encode.js';
-import { type ErrorCode, type Failure, isTransient, RequestError, toError, UnknownOutcomeError } from './errors.js';
+import {
+  type ErrorCode,
+  type Failure,
+  isTransient,
+  lacksReplicas,
+  RequestError,
+  toError,
+  UnknownOutcomeError,
+} from './errors.js';
 import type { Ending } from './failover.js';
 import { formatJson } from './json.js';
 import type { CallOptions, Operation } from './options.js';
 import { randomId } from './random.js';
-import { ReadResult, type WriteResult } from './results.js';
-import { Floors } from './session.js';
+import type { ReadResult, WriteResult } from './results.js';
 import { abortable, backoff, sleep } from './time.js';
 
 const MAX_OPERATIONS = 100;
@@ -25,7 +33,7 @@ export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 interface Item<T> {
   document: Document;
   repeat?: boolean;
-  contextRead?: Item<T>;
+  contextRead?: ContextRead;
   result?: BatchResult<T>;
 }
 
@@ -44,20 +52,20 @@ export async function batch<T>(
   const { restore } = core.cache;
   if (restore && items.some(({ document }) => document.op !== 'get')) await abortable(restore(), options.signal);
   for (const [index, item] of items.entries()) {
-    const document = await core.contextRead(operations[index]!, item.document, options);
-    if (document) item.contextRead = { document };
+    item.contextRead = await core.contextRead(operations[index]!, item.document, options);
     if (item.document.op !== 'get') item.document.idempotency_key ??= randomId();
   }
   const rounds = toRounds(items);
   // A round must see the earlier writes, even at levels whose quorums do not overlap.
-  if (rounds.length > 1 && !core.floors) core = core.derive(core.codec, core.defaults, new Floors());
+  if (rounds.length > 1 || items.some((item) => item.contextRead?.needsSession())) core = core.inSession();
   const unknown = new Map<string, ErrorCode>();
   for (const round of rounds) {
     for (const item of round) {
       const code = unknown.get(item.document.key_b64);
       if (code) item.result = notSent(item, code);
     }
-    await sendRound(core, round.filter((item) => !item.result), options);
+    // Each part is written right after its reads, because a session keeps the floors of only so many keys.
+    for (const part of split(round.filter((item) => !item.result))) await readAndSend(core, part, options);
     for (const { document, result } of round) {
       if (result instanceof UnknownOutcomeError) unknown.set(document.key_b64, result.code);
     }
@@ -94,13 +102,25 @@ function notSent<T>({ document, repeat = false }: Item<T>, code: ErrorCode): Req
   return toError({ code, detail, mayApply: repeat, firstAttemptAt }, idempotency_key, context);
 }
 
-async function sendRound<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
-  for (const part of split(items.flatMap((item) => item.contextRead ?? []))) await sendWithRetries(core, part, options);
-  for (const write of items) {
-    const result = write.contextRead?.result;
-    if (result instanceof ReadResult) write.document.context = result.context;
-    else if (result instanceof RequestError && !core.maySkipContext(write.document, result.code)) write.result = result;
+async function readContexts<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
+  for (;;) {
+    const reads = new Map<Item<T>, Item<T>>();
+    for (const write of items) {
+      const document = write.result ? undefined : write.contextRead?.nextRead();
+      if (document) reads.set(write, { document });
+    }
+    if (reads.size === 0) return;
+
+    for (const part of split(reads.values())) await sendWithRetries(core, part, options);
+    for (const [write, { result }] of reads) {
+      if (!(result instanceof RequestError)) write.contextRead!.succeed(result!.context);
+      else if (!write.contextRead!.survives(result.code)) write.result = result;
+    }
   }
+}
+
+async function readAndSend<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
+  await readContexts(core, items, options);
   for (const part of split(items.filter((item) => !item.result))) {
     const written = part.filter(({ document }) => document.op !== 'get').map(({ document }) => document.key_b64);
     await core.invalidating(written, () => sendWithRetries(core, part, options));
@@ -149,6 +169,7 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       if (op !== 'get' && (inDoubt || reply.mayApply)) item.document.firstAttemptAt ??= sentAt;
       const { firstAttemptAt } = item.document;
       item.result = toError({ ...reply, mayApply, firstAttemptAt }, idempotency_key, context);
+      if (item.document.isOptional && lacksReplicas(reply.code)) continue;
       if (isTransient(reply) || core.dropRejectedFloor(item.document, reply.code)) retries.set(item, reply);
     }
     if ('failure' in ending || retries.size === 0) return;
@@ -200,7 +221,7 @@ async function send<T>(
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });
   };
-  const shared = { bucket: core.name, explain: undefined, firstAttemptAt: undefined };
+  const shared = { bucket: core.name, explain: undefined, firstAttemptAt: undefined, isOptional: undefined };
   const ops = items.map(({ document }) => ({ ...document, ...shared }));
   const writes = ops.some(({ op }) => op !== 'get');
   // A node explains all operations of a batch or none.

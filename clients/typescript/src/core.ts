@@ -3,6 +3,7 @@
 import type { CacheState } from './cache-state.js';
 import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
+import { ContextRead, implies } from './context-read.js';
 import {
   decodeRead,
   decodeWrite,
@@ -19,7 +20,7 @@ import { isSingleReplica, type NearCache } from './near-cache.js';
 import type { BucketOptions, CallOptions, Key, Level, Operation } from './options.js';
 import type { CacheProblemKind } from './problems.js';
 import type { ReadResult, WriteResult } from './results.js';
-import type { Floors } from './session.js';
+import { Floors } from './session.js';
 import { abortable, parseDuration } from './time.js';
 
 const SETTINGS_LIFETIME_MS = 10_000;
@@ -33,6 +34,8 @@ export interface Settings {
   w: Level;
   /** Whether a write without a context would become a sibling or be rejected. */
   needsContext: boolean;
+  /** Whether a delete without a context removes only the versions that its replicas have, whatever their timestamps. */
+  deletesOnlySeen: boolean;
   /** Set only in a linearizable bucket. */
   maxClockDriftMs: number | undefined;
   isCache: boolean;
@@ -48,6 +51,7 @@ export function decodeSettings({ body }: Reply): Settings {
     r: role === 'cache' ? 'one' : (required('r', r) as Level),
     w: required('w', w) as Level,
     needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
+    deletesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
@@ -71,6 +75,11 @@ export class Core<T> {
   /** Returns a core for the same bucket. */
   derive<U>(codec: Codec<U>, defaults: BucketOptions, floors?: Floors): Core<U> {
     return new Core(this.nodes, this.settingsByBucket, this.near, this.name, this.cache, codec, defaults, floors);
+  }
+
+  /** Returns this core if it has a session, or else one with a new session. */
+  inSession(): Core<T> {
+    return this.floors ? this : this.derive(this.codec, this.defaults, new Floors());
   }
 
   /** Returns a core whose requests join no caller's trace. */
@@ -195,26 +204,27 @@ export class Core<T> {
     );
   }
 
-  /** Returns the read whose context a write needs in order to replace the current values, if it needs one. */
-  async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<Document | undefined> {
-    const replaces = write.op === 'put' || write.op === 'delete' || write.remove || write.set || write.clear;
+  /** Returns the reads that a write needs in order to replace the current values, if it needs any. */
+  async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<ContextRead | undefined> {
+    const removes = write.op === 'delete' || !!write.remove || !!write.clear;
+    const replaces = removes || write.op === 'put' || write.set;
     const skipsRead = operation.op !== 'get' && (operation.blind || operation.repeat);
     if (skipsRead || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
     const settings = await this.settings(options);
-    if (!settings.needsContext) return undefined;
+    const w = write.w ?? settings.w;
+    const readLevel = this.defaults.r ?? settings.r;
+    const r = implies(w, readLevel) ? undefined : readLevel;
+    // A removal that misses a version has no effect, so only the call itself can accept that.
+    const mayMiss = !removes || ('w' in operation && operation.w !== undefined);
+    if (!settings.needsContext) {
+      const needsFloor = removes && settings.deletesOnlySeen && r !== undefined;
+      return needsFloor ? new ContextRead(write, r, undefined, mayMiss) : undefined;
+    }
     if (write.idempotency_key !== undefined) {
       // A repeat would read another context, and the node would take it for a different request.
       throw new TypeError(`in bucket ${this.name}, a write with an idempotencyKey needs a context or blind: true`);
     }
-    // Reading at the write's level needs no more replicas than the write itself.
-    const level = write.w ?? settings.w;
-    return { op: 'get', key_b64: write.key_b64, sloppy: write.sloppy, r: level === 'any' ? 'one' : level };
-  }
-
-  /** Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down. */
-  maySkipContext(write: Document, code: ErrorCode): boolean {
-    if (code === 'rate_limited') return false;
-    return write.op === 'put' && (write.w ?? this.settingsByBucket.get(this.name)?.w) === 'any';
+    return new ContextRead(write, r, w, mayMiss);
   }
 
   async run<R>(step: Operation<T> & CallOptions, decode: (result: WireResult, keyB64: string) => R): Promise<R> {
@@ -243,13 +253,17 @@ export class Core<T> {
     decode: (result: WireResult, keyB64: string) => R,
   ): Promise<R> {
     const options = { timeoutMs: step.timeoutMs, signal: step.signal };
-    const read = await this.contextRead(step, document, options);
-    try {
-      if (read) document.context = await this.send(read, (result) => required('context', result.context), options);
-    } catch (error) {
-      if (!(error instanceof NotAppliedError && this.maySkipContext(document, error.code))) throw error;
+    const reads = await this.contextRead(step, document, options);
+    const core = reads?.needsSession() ? this.inSession() : this;
+    for (let read; reads && (read = reads.nextRead()); ) {
+      try {
+        reads.succeed(await core.send(read, (result) => required('context', result.context), options));
+      } catch (error) {
+        if (!(error instanceof NotAppliedError && reads.survives(error.code))) throw error;
+      }
     }
-    const call = this.send(document, (result) => decode(result, document.key_b64), options);
+
+    const call = core.send(document, (result) => decode(result, document.key_b64), options);
     return step.op === 'get' ? call : unknownIfRepeat(call, step);
   }
 

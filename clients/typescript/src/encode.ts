@@ -30,6 +30,8 @@ export interface Document extends Patch {
   firstAttemptAt?: number;
   /** A parameter of the request, also in a batch. */
   explain?: boolean;
+  /** Set for a read that the caller can do without. It is not sent. */
+  isOptional?: boolean;
 }
 
 /** A request that can be sent more than once. */
@@ -51,6 +53,8 @@ export interface Request {
   explain?: boolean;
   /** Set for a request that no caller waits for, which must not join the trace of the call that started it. */
   isBackground?: boolean;
+  /** Set for a read that the caller can do without. The client tries each node once, and does not wait for replicas. */
+  isOptional?: boolean;
 }
 
 /** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
@@ -149,5 +153,6 @@ export function objectRequest(bucket: string, document: Document): Request {
     idempotencyKey: document.idempotency_key,
     firstAttemptAt: document.firstAttemptAt,
     explain: document.explain,
+    isOptional: document.isOptional,
   };
 }

@@ -27,6 +27,10 @@ export type ErrorCode = (typeof ERROR_CODES)[number];
 /** The specific cause, for errors that share a code. */
 export type ErrorReason = (typeof ERROR_REASONS)[number];
 
+/** Returns whether a read failed because too few replicas responded. */
+export const lacksReplicas = (code: ErrorCode): boolean =>
+  ['quorum_unavailable', 'read_timeout', 'replicas_failed', 'unreachable'].includes(code);
+
 const TRANSIENT = new Set<ErrorCode>([
   'body_timeout', 'clock_drift', 'disk_full', 'hints_full', 'idempotency_in_flight', 'internal', 'layout_conflict',
   'layout_refused', 'not_serving', 'overloaded', 'quorum_unavailable', 'rate_limited', 'read_only', 'read_timeout',

@@ -14,7 +14,7 @@ import { checked, CLIENT } from './checks.js';
 import { text } from './codecs.js';
 import { decodeFailure, type Reply } from './decode.js';
 import { type Request, toByteString } from './encode.js';
-import { type Failure, isTransient, toError } from './errors.js';
+import { type Failure, isTransient, lacksReplicas, toError } from './errors.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
 import type { CacheProblem } from './problems.js';
 import { randomId } from './random.js';
@@ -136,7 +136,9 @@ export class Nodes {
         queue.sort((a, b) => a.readyAt - b.readyAt);
       }
       const { readyAt } = queue[0]!;
-      if (!isTransient(failure) || attempts >= this.maxAttempts || Math.max(now, readyAt) >= deadline) {
+      const hasTriedEnough = request.isOptional && lacksReplicas(failure.code) && attempts >= count;
+      const isLast = hasTriedEnough || attempts >= this.maxAttempts;
+      if (!isTransient(failure) || isLast || Math.max(now, readyAt) >= deadline) {
         return { failure: { ...failure, mayApply, firstAttemptAt } };
       }
       // A timer can fire slightly early.

@@ -57,6 +57,7 @@ export class Cluster {
   readonly endpoints: string[];
   readonly unusedEndpoint: string;
   settings: string[] = [];
+  flags: string[] = [];
   private readonly processes: ChildProcess[] = [];
 
   private constructor(readonly ports: number[]) {
@@ -81,7 +82,7 @@ export class Cluster {
   start(node: number): void {
     const seeds = this.ports.map((port) => `127.0.0.1:${port + 2}`).join(',');
     const words = [
-      ...['server', `--name=n${node + 1}`, `--data-dir=n${node + 1}`],
+      ...['server', `--name=n${node + 1}`, `--data-dir=n${node + 1}`, ...this.flags],
       ...['client', 'admin', 'peer'].map((name, offset) => `--${name}-listen=127.0.0.1:${this.ports[node]! + offset}`),
       ...[`node.seeds=${seeds}`, 'node.disk_reserve=64MiB', ...this.settings].map((setting) => `--set=${setting}`),
     ];

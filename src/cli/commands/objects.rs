@@ -12,7 +12,7 @@ use super::atomic::{write_failure, write_if};
 use super::delete_range::delete_range;
 use crate::cli::support::args::{ConnectionArgs, DeleteArgs, Format, GetArgs, PutArgs, WhereArgs, WriteArgs};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::{Levels, overwrites_without_context};
+use crate::cli::support::levels::{Effect, Levels, overwrites_without_context};
 use crate::cli::support::object_io::{
     not_found, object_id, quoted_key, render_siblings, resolve_commands, show_explain, show_written, value_bytes,
 };
@@ -62,13 +62,13 @@ async fn write(
     }
     let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
     let client = levels.apply_to(&client(connection, |_| {})?);
-    let verb = if value.is_some() { "put" } else { "delete" };
+    let (verb, effect) = if value.is_some() { ("put", Effect::Stores) } else { ("delete", Effect::Removes) };
     let mut overwrites = false;
     let context = match (&args.context, args.blind) {
         (Some(context), _) => Some(ContextToken(context.clone())),
         (None, true) => None,
         (None, false) => {
-            let read = levels.read_before_write(&client, &id, connection.timeout).await?;
+            let read = levels.read_before_write(&client, &id, effect, connection.timeout).await?;
             overwrites = overwrites_without_context(&read);
             let seen = read.answer;
             if seen.siblings.len() > 1 {

@@ -1,6 +1,7 @@
 //! `quorate patch`: updates a counter, set or map.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -10,9 +11,11 @@ use super::atomic::{parse_amount, write_failure};
 use super::objects::print_value;
 use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::Levels;
+use crate::cli::support::levels::{Effect, Levels};
 use crate::cli::support::object_io::{object_id, show_explain, value_bytes};
 use crate::cli::support::output::{Exit, Failure, json, print};
+use crate::client::Client;
+use crate::kv::context_read::ContextRead;
 use crate::kv::{ContextToken, ErrorCode, Kv, Lifetime, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::parse::excerpt;
@@ -154,15 +157,22 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
     let levels = Levels::for_write(None, None, args.w, args.sloppy);
     let timeout = args.connection.timeout;
     let client = levels.apply_to(&client(&args.connection, |_| {})?);
-    let send = async |context| {
-        let ttl = args.ttl.unwrap_or_default();
-        let explain = args.explain;
-        let options = WriteOptions { context, ttl, explain, ..levels.write_options(timeout) };
-        client.submit(WriteRequest::update(id.clone(), update.clone()).with_options(options)).await
-    };
-    let answer = match send(args.context.clone().map(ContextToken)).await {
+    let effect = if update.removes() { Effect::Removes } else { Effect::Stores };
+    let read = async || Ok::<_, Failure>(levels.read_before_write(&client, &id, effect, timeout).await?.answer);
+
+    let mut options = levels.write_options(timeout);
+    options.context = args.context.clone().map(ContextToken);
+    options.ttl = args.ttl.unwrap_or_default();
+    options.explain = args.explain;
+    if effect == Effect::Removes && options.context.is_none() && needs_read(&client, &id, args.w, timeout).await? {
+        options.floor = Some(read().await?.floor);
+    }
+
+    let send =
+        async |options| client.submit(WriteRequest::update(id.clone(), update.clone()).with_options(options)).await;
+    let answer = match send(options.clone()).await {
         Err(error) if error.code == ErrorCode::ContextRequired => {
-            send(Some(levels.read_before_write(&client, &id, timeout).await?.answer.context)).await
+            send(WriteOptions { context: Some(read().await?.context), ..options }).await
         }
         answer => answer,
     };
@@ -171,6 +181,16 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
         show_explain(&client, &id, explain).await;
     }
     show_value(&id, &answer, args.connection.output)
+}
+
+/// Returns whether the bucket's read level can see entries that a removal at the write's level would miss.
+async fn needs_read(client: &Client, id: &ObjectId, w: Option<Level>, timeout: Duration) -> Result<bool, Failure> {
+    match client.bucket_defaults(id.bucket.clone(), timeout).await {
+        Ok(defaults) => Ok(ContextRead::new(defaults.r, w.unwrap_or(defaults.w)).r.is_some()),
+        // A client that may only write has no read to agree with.
+        Err(error) if error.code == ErrorCode::Unauthorized => Ok(false),
+        Err(error) => Err(Failure::from_read_error(&error)),
+    }
 }
 
 fn show_value(id: &ObjectId, answer: &WriteAnswer, output: Option<Format>) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::Levels;
+use crate::cli::support::levels::{Effect, Levels};
 use crate::cli::support::object_io::{
     Writers, not_found, object_id, quoted_key, render_siblings, resolve_commands, seen_tag, show_explain, show_written,
     value_bytes,
@@ -151,7 +151,8 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     };
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
     let client = levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits());
-    let seen = levels.read_before_write(&client, &id, args.connection.timeout).await?.answer;
+    let effect = if args.delete { Effect::Removes } else { Effect::Stores };
+    let seen = levels.read_before_write(&client, &id, effect, args.connection.timeout).await?.answer;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
         note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());
         let text = format!("{id} has changed since the --seen tag was printed; nothing was written");

@@ -5,9 +5,18 @@ use std::time::Duration;
 use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
 use crate::kv::cache::{CacheKv as _, CacheRead};
-use crate::kv::{ErrorCode, ReadOptions, WriteOptions};
+use crate::kv::context_read::{lacks_replicas, readable};
+use crate::kv::{ReadOptions, WriteOptions};
+use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
+
+/// The effect of a write on the key's value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effect {
+    Stores,
+    Removes,
+}
 
 /// The levels requested on the command line.
 #[derive(Clone, Copy, Debug)]
@@ -29,9 +38,18 @@ impl Levels {
         Self { r: r.or(consistency.map(readable)), w, sloppy: sloppy || w == Some(Level::Any) }
     }
 
-    /// Returns the read level. A write that is confined to one region must not wait for a read of the others.
+    /// Returns the read level that a flag has set.
     pub(crate) fn read_level(self) -> Option<Level> {
-        self.r.or(matches!(self.w, Some(Level::LocalOne | Level::LocalQuorum)).then_some(Level::LocalQuorum))
+        self.r
+    }
+
+    /// Confines reads to the region if writes are, unless a flag sets their level.
+    pub(crate) fn with_local_reads(self) -> Self {
+        if self.r.is_none() && self.writes_locally() { Self { r: Some(Level::LocalQuorum), ..self } } else { self }
+    }
+
+    fn writes_locally(self) -> bool {
+        matches!(self.w, Some(Level::LocalOne | Level::LocalQuorum))
     }
 
     /// Returns a client that sends only the levels that were requested.
@@ -49,39 +67,46 @@ impl Levels {
         WriteOptions { w: self.w.unwrap_or(default.w), sloppy: self.sloppy, timeout, ..default }
     }
 
-    /// Reads the versions that a write will replace. If no flag sets the read level and too few replicas are up for it,
-    /// retries at the write's level. A version that such a read misses survives as a sibling.
+    /// Reads the versions that a write will replace, at the level of `-r` or else of the bucket.
+    ///
+    /// If the bucket's level is unavailable, a put reads at the write's level instead, and a version that this misses
+    /// survives as a sibling. A removal could then have no effect, so it does that only if a flag sets the write's level.
     pub(crate) async fn read_before_write(
         self,
         client: &Client,
         id: &ObjectId,
+        effect: Effect,
         timeout: Duration,
     ) -> Result<CacheRead, Failure> {
-        let read = async |levels: Self| levels.apply_to(client).read(id.clone(), levels.read_options(timeout)).await;
-        let error = match read(self).await {
-            Err(error) if error.code == ErrorCode::QuorumUnavailable && self.r.is_none() => error,
-            result => return result.map_err(|error| Failure::from_read_error(&error)),
+        let read = async |levels: Self, floor| {
+            levels.apply_to(client).read(id.clone(), ReadOptions { floor, ..levels.read_options(timeout) }).await
         };
+        let failure = |error| Failure::from_read_error(&error);
+        let may_miss = self.r.is_none() && (effect == Effect::Stores || self.w.is_some());
+
+        let context = RequestContext { is_optional: may_miss, ..RequestContext::current() };
+        let error = match context.scope(Box::pin(read(self, None))).await {
+            // The bucket's level need not overlap an earlier write within this region.
+            Ok(seen) if self.r.is_none() && self.writes_locally() => {
+                return read(self.with_local_reads(), Some(seen.answer.floor)).await.map_err(failure);
+            }
+            Err(error) if may_miss && lacks_replicas(error.code) => error,
+            result => return result.map_err(failure),
+        };
+
         let w = match self.w {
             None => client.bucket(&id.bucket, timeout).await.ok().and_then(|view| view.w.parse().ok()),
             w => w,
         };
-        if let Some(w) = w
-            && let Ok(seen) = read(Self::for_write(None, None, Some(w), self.sloppy)).await
-        {
-            note(&format!(
-                "note: too few replicas are up for the read level; read the current version at {}",
-                readable(w)
-            ));
-            return Ok(seen);
-        }
-        Err(Failure::from_read_error(&error))
-    }
-}
+        let Some(w) = w else { return Err(failure(error)) };
+        let seen = read(Self::for_write(None, None, Some(w), self.sloppy), None).await.map_err(failure)?;
 
-/// Returns the read level that corresponds to a write level.
-fn readable(level: Level) -> Level {
-    if level == Level::Any { Level::One } else { level }
+        if effect == Effect::Removes || !self.writes_locally() {
+            let level = readable(w);
+            note(&format!("note: too few replicas are up for the read level; read the current version at {level}"));
+        }
+        Ok(seen)
+    }
 }
 
 /// Returns whether a write after this read should omit its context, because the bucket overwrites without one. Through

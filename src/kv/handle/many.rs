@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::{BucketHandle, Codec, HandleError, Json, sole_value, uncached};
 use crate::kv::batch::{BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, Operation};
-use crate::kv::{Outcome, ReadAnswer, ReadOptions, Value, WriteOptions};
+use crate::kv::{BucketDefaults, Outcome, ReadAnswer, ReadOptions, Value, WriteOptions};
 
 /// Bytes of values in one batch. The rest of its limit is for base64, keys and contexts.
 const MAX_VALUE_BYTES: usize = MAX_BATCH_BYTES / 2;
@@ -136,7 +136,7 @@ impl<C> BucketHandle<C> {
         let write = self.overrides.write(defaults);
         let mut found = Vec::new().into_iter();
         if defaults.needs_context {
-            found = self.read_batch(&puts.keys, &uncached(write.w, self.overrides.read(defaults))).await.into_iter();
+            found = self.read_contexts(&puts.keys, defaults).await.into_iter();
         }
         let put = |(key, value): (&String, &Value)| {
             let context = if defaults.needs_context { Some(found.next()??.context) } else { None };
@@ -144,6 +144,18 @@ impl<C> BucketHandle<C> {
         };
         let operations = puts.keys.iter().zip(&puts.values).map(put).collect();
         self.send_batch(operations).await
+    }
+
+    /// Returns the read before each put. The list is empty if one level is not enough, so that each key is read alone.
+    async fn read_contexts(&self, keys: &[String], defaults: BucketDefaults) -> Vec<Option<ReadAnswer>> {
+        let reads = self.overrides.context_read(defaults);
+        let options = self.overrides.read(defaults);
+
+        match reads.r {
+            None => self.read_batch(keys, &uncached(reads.w, options)).await,
+            Some(r) if reads.r_is_enough() => self.read_batch(keys, &uncached(r, options)).await,
+            Some(_) => Vec::new(),
+        }
     }
 
     /// Returns the answer for each key that a batch has read.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BucketHandle, Codec, Counter, HandleError, Map, Set, sole_value, uncached};
+use super::{BucketHandle, Codec, Counter, HandleError, Map, Set, sole_value};
 use crate::kv::{ContextToken, Error, ErrorCode, Outcome, Update, WriteOptions, WriteRequest};
 
 impl BucketHandle {
@@ -101,9 +101,8 @@ impl<C: Codec> BucketHandle<C> {
         let id = self.id(key)?;
         let defaults = self.write_defaults().await?;
         let mut options = WriteOptions { context, ..self.overrides.write(defaults) };
-        if defaults.needs_context && update.removes() && options.context.is_none() {
-            let read = uncached(options.w, self.overrides.read(defaults));
-            options.context = Some(self.kv.get(id.clone(), read).await?.context);
+        if update.removes() && options.context.is_none() {
+            Box::pin(self.prepare_removal(&id, &mut options, defaults)).await?;
         }
         let request = WriteRequest::update(id, update).with_options(options);
         let value = self.kv.submit(request).await?.siblings.into_iter().flatten().find_map(|sibling| sibling.value);

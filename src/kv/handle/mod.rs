@@ -37,11 +37,9 @@ pub use transaction::Transaction;
 
 use super::batch::BatchKv;
 use super::cache::{CacheProblem, CacheProblemKind};
+use super::context_read::{readable, uncached};
 use super::near_cache::{NearCache, is_single_replica};
-use super::{
-    BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Session, Value, WriteOptions,
-    WriteRequest,
-};
+use super::{BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, Session, Value, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
@@ -189,6 +187,9 @@ impl<C: Codec> BucketHandle<C> {
 
 impl<C> BucketHandle<C> {
     /// Deletes the key. Deleting a missing key succeeds.
+    ///
+    /// It removes every value that a read through this handle is certain to see, and so fails if the read level is
+    /// unavailable. A handle that sets only its [write level](Self::write_level) then removes what that level sees.
     pub async fn delete(&self, key: &str) -> Result<(), HandleError> {
         self.replace(key, None).await
     }
@@ -364,20 +365,46 @@ impl<C> BucketHandle<C> {
 
     async fn write(&self, id: ObjectId, value: Option<Value>, defaults: BucketDefaults) -> Result<(), Error> {
         let mut write = self.overrides.write(defaults);
-        if defaults.needs_context {
-            // Reading at the write's level needs no more replicas than the write itself.
-            match self.kv.get(id.clone(), uncached(write.w, self.overrides.read(defaults))).await {
+        if value.is_none() {
+            Box::pin(self.prepare_removal(&id, &mut write, defaults)).await?;
+        } else if defaults.needs_context {
+            let reads = self.overrides.context_read(defaults).may_miss_if(true);
+            match Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await {
                 Ok(found) => write.context = Some(found.context),
                 // A put at `any` must succeed with every owner down. It becomes a sibling.
-                Err(_) if write.w == Level::Any && value.is_some() => {}
+                Err(_) if write.w == Level::Any => {}
                 Err(error) => return Err(error),
             }
         }
+
         let request = match value {
             Some(value) => WriteRequest::put(id, value).with_options(write),
             None => WriteRequest::delete(id).with_options(WriteOptions { ttl: Lifetime::default(), ..write }),
         };
         self.put_or_delete(request).await
+    }
+
+    /// Makes a delete, or a patch that removes entries, cover every version that this handle is certain to read.
+    async fn prepare_removal(
+        &self,
+        id: &ObjectId,
+        write: &mut WriteOptions,
+        defaults: BucketDefaults,
+    ) -> Result<(), Error> {
+        let reads = self.overrides.context_read(defaults);
+        let options = self.overrides.read(defaults);
+
+        if defaults.needs_context {
+            write.context = Some(reads.read(&*self.kv, id, options).await?.context);
+        } else if defaults.deletes_only_seen {
+            match reads.read_at_r(&*self.kv, id, options).await {
+                Ok(found) => write.floor = found.map(|found| found.floor),
+                // A client that may only write has no read to agree with.
+                Err(error) if error.code == ErrorCode::Unauthorized => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -401,17 +428,6 @@ impl NearCache {
     pub fn open_bucket(&self, name: &str) -> Result<BucketHandle, HandleError> {
         Ok(BucketHandle { near: Some(self.clone()), ..BucketHandle::new(self.clone(), name)? })
     }
-}
-
-/// Returns the read level closest to `level`, which may be valid only for writes.
-fn readable(level: Level) -> Level {
-    if level == Level::Any { Level::One } else { level }
-}
-
-/// Returns options for a read at `level` that a near cache passes on to the replicas.
-fn uncached(level: Level, read: ReadOptions) -> ReadOptions {
-    let r = readable(level);
-    ReadOptions { r, repair: is_single_replica(r).then_some(RepairMode::Async), ..read }
 }
 
 fn values(answer: ReadAnswer) -> impl Iterator<Item = Bytes> {

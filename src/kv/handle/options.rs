@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
+use crate::kv::context_read::ContextRead;
 use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions};
 use crate::platform::env::{Clock, SystemClock};
 use crate::protocol::quorum::Level;
@@ -31,6 +32,12 @@ impl Overrides {
         let r = self.r.unwrap_or(defaults.r);
         let timeout = self.timeout.unwrap_or(self.timeout() + defaults.load_timeout);
         ReadOptions { r, sloppy: defaults.sloppy, timeout, ..ReadOptions::default() }
+    }
+
+    /// Plans the reads before a write. A caller that sets only the write level has asked for that level's availability.
+    pub(super) fn context_read(&self, defaults: BucketDefaults) -> ContextRead {
+        ContextRead::new(self.r.unwrap_or(defaults.r), self.w.unwrap_or(defaults.w))
+            .may_miss_if(self.w.is_some() && self.r.is_none())
     }
 
     pub(super) fn write(&self, defaults: BucketDefaults) -> WriteOptions {

@@ -109,6 +109,7 @@ impl<'a> Metered<'a> {
             caller: self.caller.clone(),
             timeline: Some(self.timeline.clone()),
             is_retry: false,
+            is_optional: false,
         };
         context.scope(work.instrument(self.span.as_ref().map_or_else(Span::none, |open| open.span.clone())))
     }

@@ -23,6 +23,7 @@ use crate::datatypes::redis::{
 use crate::datatypes::transactions::Backlogs;
 use crate::kv::admin::{BucketAdmin, Precondition};
 use crate::kv::atomic::{Backlog, Output};
+use crate::kv::context_read::ContextRead;
 use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
@@ -493,6 +494,13 @@ impl Database<'_> {
         let r = self.levels.read.unwrap_or(self.limits.r);
         let sloppy = self.limits.sloppy;
         self.server.node.get(id.clone(), ReadOptions { r, timeout, sloppy, ..ReadOptions::default() }).await
+    }
+
+    /// Plans the reads before a write. A connection that sets only its write level has asked for that level's availability.
+    pub(super) fn context_read(&self) -> ContextRead {
+        let Levels { read, write } = self.levels;
+        ContextRead::new(read.unwrap_or(self.limits.r), write.unwrap_or(self.limits.w))
+            .may_miss_if(write.is_some() && read.is_none())
     }
 
     pub(super) fn write_options(&self) -> WriteOptions {

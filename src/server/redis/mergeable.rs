@@ -60,7 +60,7 @@ impl Database<'_> {
 
     /// Reads the key, runs the command on that value for its reply, and sends the request for the resulting change.
     ///
-    /// The read has the write's level, so it needs no further replicas. The write builds on what it saw.
+    /// The write builds on what the read saw. If the read level is unavailable, a command that only adds goes ahead.
     async fn write_after_read(
         &self,
         data_type: DataType,
@@ -68,10 +68,16 @@ impl Database<'_> {
         call: Call,
         request_for: impl FnOnce(Change) -> Option<WriteRequest>,
     ) -> Result<Reply, Failure> {
+        let only_adds = match call.command.merging(&call.args) {
+            Merging::Edit(_, plan) => !plan(&call.args[2..])?.removes(),
+            _ => false,
+        };
         let write = self.write_options();
-        let (r, sloppy) = if write.w == Level::Any { (Level::One, true) } else { (write.w, write.sloppy) };
-        let read = ReadOptions { r, sloppy, timeout: write.timeout, ..ReadOptions::default() };
-        let seen = self.server.node.get(id, read).await.map_err(Failure::of_read)?;
+        let reads = if only_adds { self.context_read().may_miss_if(true) } else { self.context_read() };
+        let sloppy = write.sloppy || write.w == Level::Any;
+        let read = ReadOptions { sloppy, timeout: write.timeout, ..ReadOptions::default() };
+        let seen = reads.read(&*self.server.node, &id, read).await.map_err(Failure::of_read)?;
+
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
         let program = Program::single(call.args, self.protocol, 0);
         let now = self.time_of_write();

@@ -13,7 +13,8 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
-from ._errors import ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
+from ._context_read import ContextRead
+from ._errors import LACKS_REPLICAS, ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
 from ._operations import Operation
 from ._plan import Plan, Sleep, backoff
 from ._results import ReadResult, WriteResult
@@ -31,6 +32,7 @@ _ORDERED_FIELDS = {"add", "remove", "set", "clear", "context", "if_match", "if_n
 
 
 def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[list[BatchResult[T]]]:
+    operations = list(operations)
     documents = []
     for operation in operations:
         if "timeout" in operation.options:
@@ -46,10 +48,10 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
 
     reads = {}
     for index, document in enumerate(documents):
-        if read := (yield from bucket.context_read(document)):
+        if read := (yield from bucket.context_read(operations[index], document)):
             reads[index] = read
     rounds = _rounds(documents)
-    if len(rounds) > 1 and not bucket.floors:
+    if not bucket.floors and (len(rounds) > 1 or any(read.needs_session() for read in reads.values())):
         # A round must see the earlier writes, even at levels whose quorums do not overlap.
         bucket = bucket.session()
     results: dict[int, BatchResult[T]] = {}
@@ -59,10 +61,12 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
             if code := unknown.get(documents[index]["key_b64"]):
                 results[index] = _not_sent(documents[index], code)
         ready = {index: documents[index] for index in indexes if index not in results}
-        for index, result in (yield from _send_round(bucket, ready, reads)).items():
-            results[index] = result
-            if isinstance(result, UnknownOutcomeError):
-                unknown[documents[index]["key_b64"]] = result.code
+        # Each part is written right after its reads, because a session keeps the floors of only so many keys.
+        for part in _split(ready):
+            for index, result in (yield from _read_and_send(bucket, part, reads)).items():
+                results[index] = result
+                if isinstance(result, UnknownOutcomeError):
+                    unknown[documents[index]["key_b64"]] = result.code
     return [results[index] for index in range(len(documents))]
 
 
@@ -92,16 +96,19 @@ def _not_sent(document: Document, code: ErrorCode) -> RequestError:
     return Failure(code, detail, may_apply=False).error(may_apply=document.get("repeat", False), **retry)
 
 
-def _send_round(
-    bucket: BucketCore[T], documents: dict[int, Document], context_reads: dict[int, Document]
+def _read_and_send(
+    bucket: BucketCore[T], documents: dict[int, Document], context_reads: dict[int, ContextRead]
 ) -> Plan[dict[int, BatchResult[T]]]:
-    reads = {index: context_reads[index] for index in documents if index in context_reads}
     results: dict[int, BatchResult[T]] = {}
-    for index, found in (yield from _send_all(bucket, reads)).items():
-        if isinstance(found, ReadResult):
-            documents[index]["context"] = found.context
-        elif isinstance(found, RequestError) and not bucket.may_skip_context(documents[index], found.code):
-            results[index] = found
+    waiting = {index: context_reads[index] for index in documents if index in context_reads}
+    while reads := {index: read for index, plan in waiting.items() if (read := plan.next_read())}:
+        for index, found in (yield from _send_all(bucket, reads)).items():
+            if isinstance(found, ReadResult):
+                waiting[index].succeed(found.context)
+            elif isinstance(found, RequestError) and not waiting[index].survives(found.code):
+                results[index] = found
+                del waiting[index]
+
     remaining = {index: document for index, document in documents.items() if index not in results}
     return results | (yield from _send_all(bucket, remaining))
 
@@ -144,6 +151,7 @@ def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan
     timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
     repeats = {index for index, document in part.items() if document.pop("repeat", False)}
+    optional = {index for index, document in part.items() if document.pop("is_optional", False)}
     first_attempts = {index: at for index, document in part.items() if (at := document.pop("first_attempt_at", 0))}
     attempt, deadline = 0, time.monotonic() + timeout
     rate_limited = 0
@@ -172,6 +180,8 @@ def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan
                 context=document.get("context"),
                 first_attempt_at=first_attempts.get(index),
             )
+            if index in optional and reply.code in LACKS_REPLICAS:
+                continue
             if reply.is_transient or bucket.drop_rejected_floor(document, reply.code):
                 retries[index] = reply
         if node is None or not retries:

@@ -12,6 +12,7 @@ import httpx
 from . import _wire as wire
 from ._cache_state import CacheState
 from ._codecs import Codec
+from ._context_read import ContextRead, implies
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._near_cache import SINGLE_REPLICA, NearCache
@@ -39,6 +40,8 @@ class Settings:
     w: str
     needs_context: bool
     """Whether a write without a context would become a sibling or be rejected."""
+    deletes_only_seen: bool
+    """Whether a delete without a context removes only the versions that its replicas have."""
     max_clock_drift: float | None
     """Set only in a linearizable bucket."""
     is_cache: bool
@@ -55,7 +58,16 @@ class Settings:
         is_cache = body["role"] == "cache"
         negative_ttl = min(wire.parse_duration(body.get(name) or "") for name in ("negative_ttl", "ttl"))
         r = "one" if is_cache else body["r"]
-        return cls(r, body["w"], needs_context and not is_cache, drift, is_cache, negative_ttl, time.monotonic())
+        return cls(
+            r=r,
+            w=body["w"],
+            needs_context=needs_context and not is_cache,
+            deletes_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
+            max_clock_drift=drift,
+            is_cache=is_cache,
+            negative_ttl=negative_ttl,
+            fetched_at=time.monotonic(),
+        )
 
 
 @dataclass(frozen=True)
@@ -186,55 +198,59 @@ class BucketCore(Generic[T]):
         request = replace(wire.object_request(self.name, document), wait=wait)
         return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
 
-    def context_read(self, write: Document) -> Plan[Document | None]:
-        """Returns the read whose context a write needs in order to replace the current values, if it needs one."""
-        replaces = write["op"] in ("put", "delete") or write.keys() & {"remove", "set", "clear"}
+    def context_read(self, operation: Operation[T], write: Document) -> Plan[ContextRead | None]:
+        """Returns the reads that a write needs in order to replace the current values, if it needs any."""
+        removes = write["op"] == "delete" or bool(write.keys() & {"remove", "clear"})
+        replaces = removes or write["op"] == "put" or "set" in write
         skips_read = write.pop("blind", False) or write.get("repeat")
         if skips_read or not replaces or write.keys() & {"context", "if_match", "if_none_match"}:
             return None
         settings = yield from self.settings(write.get("timeout"))
+        w = write.get("w", settings.w)
+        r = self.defaults.get("r", settings.r)
+        if implies(w, r):
+            r = None
+        # A removal that misses a version has no effect, so only the call itself can accept that.
+        may_miss = not removes or "w" in operation.options
         if not settings.needs_context:
-            return None
+            needs_floor = removes and settings.deletes_only_seen and r is not None
+            return ContextRead(write, r, None, may_miss) if needs_floor else None
         if "idempotency_key" in write:
             # A repeat would read another context, and the node would take it for a different request.
             raise ValueError(f"in bucket {self.name}, a write with an idempotency_key needs a context or blind=True")
-        # Reading at the write's level needs no more replicas than the write itself.
-        level = write.get("w", settings.w)
-        read: Document = {name: write[name] for name in ("key_b64", "sloppy", "timeout") if name in write}
-        return {**read, "op": "get", "r": "one" if level == "any" else level}
-
-    def may_skip_context(self, write: Document, code: ErrorCode) -> bool:
-        """Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down."""
-        if code is ErrorCode.RATE_LIMITED:
-            return False
-        return bool(write["op"] == "put" and write.get("w", self.settings_by_bucket[self.name].w) == "any")
+        return ContextRead(write, r, w, may_miss)
 
     def _run(self, operation: Operation[T], decode: Callable[[Document], R]) -> Plan[R]:
         document = self.encode(operation)
         if document["op"] not in ("put", "delete") or document.keys() & {"if_match", "if_none_match"}:
-            return (yield from self._send_with_context(document, decode))
+            return (yield from self._send_with_context(operation, document, decode))
         # In an outage, the write may fail before it is sent.
         self.cache.activity.loads.record_write()
         restore = self.cache.restore
         if restore is None:
-            return (yield from self._send_with_context(document, decode))
+            return (yield from self._send_with_context(operation, document, decode))
         # A store bucket would keep the value permanently. Older nodes ignore the header, so check the settings too.
         document["role"] = "cache"
         if (yield from self.settings(document.get("timeout"))).is_cache:
             with suppress(ConditionFailedError):
-                return (yield from self._send_with_context(dict(document), decode))
+                return (yield from self._send_with_context(operation, dict(document), decode))
         yield from restore()
-        return (yield from self._send_with_context(document, decode))
+        return (yield from self._send_with_context(operation, document, decode))
 
-    def _send_with_context(self, document: Document, decode: Callable[[Document], R]) -> Plan[R]:
-        if read := (yield from self.context_read(document)):
+    def _send_with_context(
+        self, operation: Operation[T], document: Document, decode: Callable[[Document], R]
+    ) -> Plan[R]:
+        reads = yield from self.context_read(operation, document)
+        core = self.session() if reads and reads.needs_session() and not self.floors else self
+        while reads and (read := reads.next_read()):
             try:
-                document["context"] = yield from self.send(read, lambda result: result["context"])
+                reads.succeed((yield from core.send(read, lambda result: result["context"])))
             except NotAppliedError as error:
-                if not self.may_skip_context(document, error.code):
+                if not reads.survives(error.code):
                     raise
+
         with unknown_if_repeat(document):
-            return (yield from self.send(document, decode))
+            return (yield from core.send(document, decode))
 
     def read(self, operation: Operation[T]) -> Plan[ReadResult[T]]:
         """Runs a get or a patch."""

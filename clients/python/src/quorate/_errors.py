@@ -86,6 +86,13 @@ class ErrorReason(StrEnum):
     TRANSACTIONS_UNAVAILABLE = auto()
 
 
+LACKS_REPLICAS = {
+    ErrorCode.QUORUM_UNAVAILABLE,
+    ErrorCode.READ_TIMEOUT,
+    ErrorCode.REPLICAS_FAILED,
+    ErrorCode.UNREACHABLE,
+}
+"""The errors of a read to which too few replicas responded."""
 _TRANSIENT = {
     ErrorCode.BODY_TIMEOUT,
     ErrorCode.CLOCK_DRIFT,

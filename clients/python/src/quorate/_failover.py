@@ -23,7 +23,7 @@ from typing import Any, TypedDict, TypeVar
 
 import httpx
 
-from ._errors import ErrorCode, Failure
+from ._errors import LACKS_REPLICAS, ErrorCode, Failure
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
 from ._problems import CacheProblem
@@ -145,7 +145,9 @@ class Nodes:
                 if isinstance(reply, httpx.TimeoutException) and count > 1:
                     ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
                 node = min(ready_at, key=ready_at.__getitem__)
-            if not failure.is_transient or attempts >= self.max_attempts or max(now, ready_at[node]) >= deadline:
+            limit_of_attempts = count if request.is_optional and failure.code in LACKS_REPLICAS else self.max_attempts
+            is_last = attempts >= min(limit_of_attempts, self.max_attempts)
+            if not failure.is_transient or is_last or max(now, ready_at[node]) >= deadline:
                 raise failure.error(
                     may_apply=may_apply,
                     idempotency_key=request.idempotency_key,

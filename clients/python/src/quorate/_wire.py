@@ -54,6 +54,8 @@ class Request:
     takes_timeout: bool = True
     """Whether the route has the parameter `timeout`."""
     explain: bool = False
+    is_optional: bool = False
+    """Whether the caller can do without this read. If replicas are missing, each node is tried only once."""
 
 
 def seconds(name: str, duration: Duration | None) -> float:
@@ -143,6 +145,7 @@ def object_request(bucket: str, document: Document) -> Request:
     request.idempotency_key = document.get("idempotency_key")
     request.first_attempt_at = document.get("first_attempt_at")
     request.explain = document.get("explain", False)
+    request.is_optional = document.get("is_optional", False)
     request.query = {name: document[name] for name in _PARAMETERS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
     request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}

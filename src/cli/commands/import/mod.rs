@@ -69,7 +69,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let loader_for = |limits: Limits| {
         // In a linearizable bucket, a weaker read returns no context.
         let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
-        let levels = Levels::for_write(r, args.w, args.consistency, false);
+        let levels = Levels::for_write(r, args.w, args.consistency, false).with_local_reads();
         let client = levels.apply_to(&client);
         let read = levels.read_options(timeout);
         let write = levels.write_options(timeout);

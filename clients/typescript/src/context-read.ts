@@ -1,0 +1,73 @@
+// The reads that find the versions that a write is to replace.
+//
+// A write replaces every earlier write that a read at `r` or at `w` is certain to see. One read is enough if either
+// level implies the other. Otherwise a session passes the floor of the first read to the second, whose context then
+// covers both.
+
+import type { Document } from './encode.js';
+import { type ErrorCode, lacksReplicas } from './errors.js';
+import type { Level } from './options.js';
+
+const COUNTS: Partial<Record<Level, number>> = { any: 1, one: 1, two: 2, three: 3 };
+
+/** Returns the number of replicas that a level needs, unless that depends on the bucket or the region. */
+const count = (level: Level): number | undefined => (/^\d+$/.test(`${level}`) ? Number(level) : COUNTS[level]);
+
+/** Returns whether a read at `strong` sees whatever one at `weak` is certain to see, for any number of replicas. */
+export function implies(strong: Level, weak: Level): boolean {
+  if (strong === weak || strong === 'all') return true;
+  if (strong === 'each_quorum' && (weak === 'quorum' || weak === 'local_quorum')) return true;
+  if ((strong === 'quorum' || strong === 'each_quorum') && count(weak) === 2) return true;
+  if (weak === 'local_one') return count(strong) !== 1;
+  return (count(weak) ?? Infinity) <= (count(strong) ?? 1);
+}
+
+/** The reads that one write still needs. The caller sends `nextRead` and reports its result, until none is left. */
+export class ContextRead {
+  private readonly takesContext: boolean;
+
+  constructor(
+    private readonly write: Document,
+    /** The level of the first read. */
+    private r: Level | undefined,
+    /** The level of the second read. A write that takes no context has none, because the node covers that level. */
+    private w: Level | undefined,
+    /** Whether the write goes ahead if too few replicas respond at `r`. */
+    private readonly mayMiss: boolean,
+  ) {
+    this.takesContext = w !== undefined;
+  }
+
+  /** Returns whether a later request must carry the floor of the first read. */
+  needsSession(): boolean {
+    return this.r !== undefined && (this.w === undefined || !implies(this.r, this.w));
+  }
+
+  nextRead(): Document | undefined {
+    const level = this.r ?? this.w;
+    if (level === undefined) return undefined;
+    const { key_b64, sloppy } = this.write;
+    const isOptional = this.r !== undefined && this.mayMiss;
+    return { op: 'get', key_b64, sloppy, r: level === 'any' ? 'one' : level, isOptional };
+  }
+
+  succeed(context: string | undefined): void {
+    if (this.takesContext) this.write.context = context;
+    if (!this.needsSession()) this.w = undefined;
+    this.r = undefined;
+  }
+
+  /** Records a failed read, and returns whether the write may still go ahead. */
+  survives(code: ErrorCode): boolean {
+    const isAtAny = this.w === 'any';
+    if (this.r !== undefined) {
+      this.r = undefined;
+      // A client that may only write has no read to agree with.
+      const onlyWrites = code === 'forbidden' && (!this.takesContext || isAtAny);
+      return onlyWrites || (this.mayMiss && lacksReplicas(code));
+    }
+    this.w = undefined;
+    // A put at `any` must succeed with every owner down.
+    return isAtAny && this.write.op === 'put' && code !== 'rate_limited';
+  }
+}
