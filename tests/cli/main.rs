@@ -1,4 +1,4 @@
-//! The `quorate` binary: commands, terminal output, and the examples in the README and tutorial.
+//! The `quorate` binary: commands, terminal output, and the examples in the guides.
 #![cfg(feature = "cli")]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests may panic and run in real time")]
 
@@ -27,6 +27,7 @@ mod manual;
 mod mergeable;
 mod mock_servers;
 mod regions;
+mod reverse_proxy;
 mod security;
 mod server;
 mod siblings;
