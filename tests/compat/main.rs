@@ -17,6 +17,8 @@ mod api_0_4_0;
 mod api_0_5_0;
 #[rustfmt::skip]
 mod api_0_6_0;
+#[rustfmt::skip]
+mod api_0_7_0;
 mod cache_upgrade;
 mod fleet_upgrade;
 mod format_2_data;
@@ -25,6 +27,7 @@ mod format_3_data;
 mod format_3_upgrade;
 mod format_4_data;
 mod format_5_data;
+mod format_6_data;
 mod rolling_upgrade;
 mod stored_data;
 mod token_file;
@@ -46,6 +49,7 @@ enum Release {
     V0_4_0,
     V0_5_0,
     V0_6_0,
+    V0_7_0,
 }
 
 impl Release {
@@ -57,6 +61,7 @@ impl Release {
             Self::V0_4_0 => "0.4.0",
             Self::V0_5_0 => "0.5.0",
             Self::V0_6_0 => "0.6.0",
+            Self::V0_7_0 => "0.7.0",
         }
     }
 
@@ -82,6 +87,11 @@ impl Release {
     /// Returns whether the release has secondary indexes and zstd.
     fn has_format_5(self) -> bool {
         self >= Self::V0_6_0
+    }
+
+    /// Returns whether the release has indexes of version 2 and archives.
+    fn has_format_6(self) -> bool {
+        self >= Self::V0_7_0
     }
 
     /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.

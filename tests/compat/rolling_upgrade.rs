@@ -16,7 +16,7 @@ use crate::format_2_upgrade::Format2;
 use crate::format_3_upgrade::Format3;
 use crate::support::data::{self, for_each_concurrent};
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, enable_redis, format_5_data, run_cli};
+use crate::{Release, enable_redis, format_5_data, format_6_data, run_cli};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of writes to wait for in each state of the cluster.
@@ -111,6 +111,12 @@ async fn rolling_upgrade_from_0_5_0_fails_no_request() {
 #[ignore = "needs the released binary: scripts/test-upgrade"]
 async fn rolling_upgrade_from_0_6_0_fails_no_request_and_no_query() {
     upgrade_from(Release::V0_6_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_7_0_fails_no_request_and_continues_its_archive() {
+    upgrade_from(Release::V0_7_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,9 +260,16 @@ async fn upgrade_from(release: Release) {
     if release.has_format_5() {
         format_5_data::write(&servers[0]).await;
     }
+    if release.has_format_6() {
+        format_6_data::write(&servers[0], root.path()).await;
+    }
     let mut check_buckets = async |servers: &[Server], stage: String| {
         if release.has_format_5() {
             format_5_data::assert_indexes(servers).await;
+        }
+        if release.has_format_6() {
+            format_6_data::assert_array_index(servers).await;
+        } else if release.has_format_5() {
             format_5_data::assert_first_version(servers).await;
         }
         if let Some(caches) = &mut caches {
@@ -300,6 +313,11 @@ async fn upgrade_from(release: Release) {
     load.wait_for_more_writes().await;
     load.stop.store(true, Ordering::Relaxed);
     clients.join_all().await;
+
+    if release.has_format_6() {
+        format_6_data::continue_archive(&servers[0], root.path()).await;
+        format_6_data::assert_archive(&servers[0], root.path()).await;
+    }
 
     // The cluster has no kind of bucket that the release lacks, so the release can still open its data.
     assert!(servers[0].terminate().success());

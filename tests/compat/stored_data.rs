@@ -4,7 +4,7 @@
 //! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
 //! also has cache buckets and a token file, from 0.3.0 on the records of [`format_2_data`], and from 0.4.0 on those of
 //! [`format_3_data`] and a backup. That of 0.5.0 includes the cluster of [`format_4_data`]. From 0.6.0 on, a fixture has
-//! the indexes and table files of [`format_5_data`].
+//! the indexes and table files of [`format_5_data`], and from 0.7.0 on the array index and archive of [`format_6_data`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,8 +17,8 @@ use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
 use crate::{
-    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, format_5_data, request, run,
-    run_cli, send, token_file,
+    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, format_5_data, format_6_data,
+    request, run, run_cli, send, token_file,
 };
 
 /// Each cache bucket's name and settings.
@@ -55,6 +55,7 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
         Release::V0_4_0 => [7973, 7983, 7993],
         Release::V0_5_0 => [7944, 7954, 7964],
         Release::V0_6_0 => [7945, 7955, 7965],
+        Release::V0_7_0 => [7946, 7956, 7966],
     };
     let mut servers = cluster(root);
     use_peer_ports(&mut servers, ports);
@@ -161,6 +162,11 @@ async fn data_directories_indexes_and_zstd_of_0_6_0_still_work() {
     open_data_directories(Release::V0_6_0).await;
 }
 
+#[tokio::test]
+async fn data_directories_and_array_indexes_of_0_7_0_still_work() {
+    open_data_directories(Release::V0_7_0).await;
+}
+
 async fn open_data_directories(release: Release) {
     let (root, expected) = unpack(release);
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -206,6 +212,9 @@ async fn open_data_directories(release: Release) {
     }
     if release.has_format_5() {
         format_5_data::assert_indexes(&servers).await;
+    }
+    if release.has_format_6() {
+        format_6_data::assert_array_index(&servers).await;
     }
 
     let (response, floor) = &expected["plain/siblings"];
@@ -262,6 +271,11 @@ async fn snapshot_of_0_6_0_restores_completely() {
     restore_snapshot(Release::V0_6_0).await;
 }
 
+#[tokio::test]
+async fn snapshot_of_0_7_0_restores_completely() {
+    restore_snapshot(Release::V0_7_0).await;
+}
+
 async fn restore_snapshot(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -280,6 +294,9 @@ async fn restore_snapshot(release: Release) {
     }
     if release.has_format_5() {
         format_5_data::assert_indexes(&servers).await;
+    }
+    if release.has_format_6() {
+        format_6_data::assert_array_index(&servers).await;
     }
 }
 
@@ -316,6 +333,19 @@ async fn backup_of_0_6_0_restores_into_a_running_cluster() {
     restore_backup(Release::V0_6_0).await;
 }
 
+#[tokio::test]
+async fn backup_of_0_7_0_restores_into_a_running_cluster() {
+    restore_backup(Release::V0_7_0).await;
+}
+
+#[tokio::test]
+async fn archive_of_0_7_0_restores_each_of_its_times() {
+    let root = Release::V0_7_0.unpack_fixture();
+    let mut servers = cluster(&root.path().join("restored"));
+    start_all(&mut servers).await;
+    format_6_data::assert_archive(&servers[0], root.path()).await;
+}
+
 async fn restore_backup(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -338,6 +368,9 @@ async fn restore_backup(release: Release) {
     format_3_data::assert_values(&servers).await;
     if release.has_format_5() {
         format_5_data::assert_indexes(&servers).await;
+    }
+    if release.has_format_6() {
+        format_6_data::assert_array_index(&servers).await;
     }
 }
 
@@ -399,6 +432,12 @@ async fn write_fixture_0_6_0() {
     write_fixture(Release::V0_6_0).await;
 }
 
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.7.0"]
+async fn write_fixture_0_7_0() {
+    write_fixture(Release::V0_7_0).await;
+}
+
 async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -425,6 +464,9 @@ async fn write_fixture(release: Release) {
     if release.has_format_5() {
         format_5_data::write(&servers[0]).await;
         format_5_data::compress(&servers);
+    }
+    if release.has_format_6() {
+        format_6_data::write(&servers[0], root.path()).await;
     }
     if release.has_format_3() {
         format_3_data::write(&servers[0], root.path()).await;

@@ -49,6 +49,11 @@ async fn token_file_of_0_6_0_grants_the_same_rights_and_rates() {
     assert_rights(Release::V0_6_0).await;
 }
 
+#[tokio::test]
+async fn token_file_of_0_7_0_grants_the_same_rights_and_rates() {
+    assert_rights(Release::V0_7_0).await;
+}
+
 async fn assert_rights(release: Release) {
     let root = release.unpack_fixture();
     let mut server = Server::fresh(root.path(), "secured", &[]);
