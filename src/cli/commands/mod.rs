@@ -266,8 +266,8 @@ enum Command {
 impl Cli {
     /// Runs the command.
     pub(super) async fn run(self) -> Result<(), Failure> {
-        if matches!(self.command, Command::Bench(_) | Command::Lab(_)) {
-            warn_if_unoptimised();
+        if matches!(self.command, Command::Bench(_)) {
+            warn_if_unoptimised("which lowers the measured throughput");
         }
         match self.command {
             Command::Server(args) => Box::pin(server::server(*args)).await,

@@ -116,6 +116,13 @@ fn predicted_freshness(plan: &Plan<'_>) -> impl Iterator<Item = f64> {
         .map(|(_, fresh)| fresh)
 }
 
+/// Returns about how many requests the simulator serves for all settings of a spec, probes included.
+pub(crate) fn simulated_requests(spec: &Spec) -> f64 {
+    let workload = f64::from(spec.workload.rate) * spec.workload.duration.0.as_secs_f64();
+    let probes = |setting| plan(Engine::Sim, spec, setting).probes * (PROBE_READS.len() + 1);
+    spec.settings().into_iter().map(|setting| workload + probes(setting) as f64).sum()
+}
+
 fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
     let simulated = engine == Engine::Sim;
     let window_ms = match spec.probes.window {

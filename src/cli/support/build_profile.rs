@@ -8,8 +8,9 @@ pub(crate) const IS_UNOPTIMISED: bool = cfg!(unoptimised);
 pub(crate) const UNOPTIMISED_WARNING: &str =
     "this binary is unoptimised, and many times slower than a release; run `scripts/build` for an optimised one";
 
-pub(crate) fn warn_if_unoptimised() {
+/// Warns with a clause that names the effect on this command.
+pub(crate) fn warn_if_unoptimised(effect: &str) {
     if IS_UNOPTIMISED {
-        warn("warning:", UNOPTIMISED_WARNING);
+        warn("warning:", &format!("this binary is unoptimised, {effect}; run `scripts/build` for an optimised one"));
     }
 }

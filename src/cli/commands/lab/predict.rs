@@ -11,7 +11,11 @@ use crate::cli::lab::report::format::{percent, time};
 use crate::cli::lab::spec::{QuorumSetting, Time};
 use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
+use crate::cli::support::build_profile::warn_if_unoptimised;
 use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
+
+/// The number of trials that an unoptimised binary runs in about half a CPU minute.
+const LONG_PREDICTION: u64 = 2_000_000;
 
 pub(super) const HELP: &str = "\
 Each column that is headed by a time shows the probability that a read is fresh, if it starts that long after a write
@@ -57,6 +61,10 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
     // The models have only strict quorums.
     settings.iter_mut().for_each(|setting| setting.sloppy = false);
     settings.dedup_by_key(|setting| (setting.n, setting.r, setting.w));
+    if u64::from(args.trials) * settings.len() as u64 > LONG_PREDICTION {
+        warn_if_unoptimised("so this prediction will be slow");
+    }
+
     let predictions: Vec<_> =
         settings.iter().map(|setting| model::predict(model, &spec, *setting, args.trials, &times)).collect();
     if args.output == Some(Format::Json) {

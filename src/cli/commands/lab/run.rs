@@ -8,10 +8,12 @@ use super::cluster_regions::ClusterRegions;
 use super::runner::measure_all;
 use super::spec_args::{SpecArgs, set};
 use super::{DEFAULT_OUT, LEGEND, render, render_guarantees, render_optional};
+use crate::cli::lab::engine::simulated_requests;
 use crate::cli::lab::report::{self, PAGE_FILE, tables};
 use crate::cli::lab::results::{Engine, Results};
 use crate::cli::lab::spec::{Fault, KeyDistribution, ReadRepair, Share, Size, Spec, Switch, Time, ValueError};
 use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::build_profile::warn_if_unoptimised;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 
 pub(super) const HELP: &str = "\
@@ -155,6 +157,9 @@ impl RunArgs {
     }
 }
 
+/// The number of requests that an unoptimised simulator serves in about two CPU minutes.
+const LONG_SIMULATION: f64 = 120_000.0;
+
 pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
     let engine = args.engine()?;
     let cluster = match engine {
@@ -183,6 +188,13 @@ pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
         Failure::new(Exit::Failed, text, "choose another directory with --out")
     };
     report::prepare(&args.out).map_err(unwritable)?;
+
+    // The simulator keeps virtual time, so its results do not depend on the build.
+    if engine != Engine::Sim {
+        warn_if_unoptimised("which raises the measured latencies");
+    } else if simulated_requests(&spec) > LONG_SIMULATION {
+        warn_if_unoptimised("so this run will take minutes");
+    }
 
     let (measurements, ended) = Box::pin(measure_all(&spec, engine, &args.connection, &endpoints)).await;
     if !measurements.is_empty() {
