@@ -85,7 +85,7 @@ need_unpacked() (
   download=$(mktemp -d) || return
   trap 'rm -rf "$download"' EXIT
   (cd "$download" && apt_get download "$3" "$2" && dpkg-deb --extract ./*.deb files) &&
-    mkdir -p "$TOOLS" && mv "$download/files/usr/bin/$1" "$TOOLS/"
+    mkdir -p "$TOOLS" && mv "$download"/files/usr/*bin/"$1" "$TOOLS/"
 )
 
 need_rust() {
@@ -193,6 +193,12 @@ need_promtool() {
   have apt-get || return 0
   need_unpacked promtool prometheus "19 MB, to test the alert rules" ||
     say "note: could not fetch promtool; the alert rule tests will be skipped"
+}
+
+need_nginx() {
+  have apt-get || return 0
+  need_unpacked nginx nginx "to test the recipe for a reverse proxy" ||
+    say "note: could not fetch nginx; the test of its recipe will be skipped"
 }
 
 # Chromium is a large download, so only CI and full runs install it.
@@ -381,8 +387,8 @@ select_build() {
   case $1 in
     dev) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4900 300) ;;
     release | dist) PROFILE=$1 CARGO_BUILD_JOBS=$(job_count 5500 600) ;;
-    # A second job can compile the unit tests beside the library.
-    tests) PROFILE=release CARGO_BUILD_JOBS=$(job_count 5600 5300) ;;
+    basic-tests) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 5600 300) ;;
+    tests) PROFILE=release CARGO_BUILD_JOBS=$(job_count 5600 2500) ;;
     checks) PROFILE=dev CARGO_BUILD_JOBS=$(job_count 4000 3800) ;;
   esac || exit
   export CARGO_BUILD_JOBS
@@ -393,7 +399,7 @@ use_huge_pages() {
   if [ -d /sys/kernel/mm/transparent_hugepage ]; then export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}; fi
 }
 
-# Sets up the toolchain and target directory. Call it before compiling. $1: dev, release, dist, tests or checks.
+# Sets up the toolchain and target directory. Call it before compiling. $1: a build of `select_build`.
 prepare() {
   need_rust
   select_build "$1"
@@ -449,8 +455,8 @@ locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 # Builds the binary in the selected profile.
 build_quorate() {
   local targets=(--bin quorate)
-  # An example makes cargo enable the features of the dev-dependencies, so the tests can reuse the dependencies.
-  if [ "$PROFILE" = release ]; then targets+=(--example placement); fi
+  # An example makes cargo enable the features of the dev-dependencies, so the tests can reuse this build.
+  if [ "$PROFILE" != dist ]; then targets+=(--example placement); fi
   start_progress echo "building; the crate quorate comes last and takes longest"
   # shellcheck disable=SC2046
   cargo build --profile "$PROFILE" $(locked) --features "$BUILD_FEATURES" "${targets[@]}" >&2
@@ -495,7 +501,7 @@ build_optimised_quorate() {
 }
 
 # shellcheck disable=SC2034
-RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0'
+RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0'
 
 # Prints the commit of the release $1, or fails if there is no such release.
 commit_of() {
@@ -506,6 +512,7 @@ commit_of() {
     0.4.0) echo 4f9c1fb2 ;;
     0.5.0) echo d105d50b ;;
     0.6.0) echo a5b24911 ;;
+    0.7.0) echo f799d498 ;;
     *) return 1 ;;
   esac
 }

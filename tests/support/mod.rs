@@ -10,6 +10,8 @@ pub(crate) mod embedded;
 #[cfg(feature = "cli")]
 pub(crate) mod faults;
 pub(crate) mod isolation;
+#[cfg(feature = "cli")]
+pub(crate) mod pages;
 pub(crate) mod ports;
 #[cfg(feature = "cli")]
 pub(crate) mod process;

@@ -1,21 +1,12 @@
-// Runs all tests in one process, so that they share a cluster. The faults come last.
+// Runs the tests of a tier in one process, so that they share a cluster.
+//
+// usage: all.js basic | extended | all
 
-import './objects.test.js';
-import './retries.test.js';
-import './batches.test.js';
-import './streams.test.js';
-import './transactions.test.js';
-import './ensure.test.js';
-import './indexes.test.js';
-import './explain.test.js';
-import './trace.test.js';
-import './guard-rails.test.js';
-import './load.test.js';
-import './load-fallback.test.js';
-import './security.test.js';
-import './examples.test.js';
-import './near-cache.test.js';
-import './faults.test.js';
+import { readdirSync } from 'node:fs';
+
+const BASIC = ['objects.test.js', 'levels.test.js'];
+/** These tests stop nodes of the shared cluster. */
+const LAST = ['near-cache.test.js', 'faults.test.js'];
 
 // An orderly exit kills the nodes.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
@@ -23,3 +14,10 @@ setTimeout(() => {
   console.error('a test hangs');
   process.exit(1);
 }, 1_200_000).unref();
+
+const tier = process.argv[2] ?? 'all';
+const files = readdirSync(new URL('.', import.meta.url))
+  .filter((name) => name.endsWith('.test.js'))
+  .filter((name) => tier === 'all' || BASIC.includes(name) === (tier === 'basic'))
+  .sort((a, b) => LAST.indexOf(a) - LAST.indexOf(b));
+for (const file of files) await import(`./${file}`);
