@@ -5,6 +5,18 @@ use reqwest::Method;
 use crate::cluster::{Cluster, send};
 use crate::support::wait::until;
 
+async fn cut_off_n3(cluster: &Cluster) {
+    cluster.run(0, "fault cut n3 --timeout 10s");
+    cluster.nodes[0].wait_until_up(2).await;
+}
+
+async fn heal(cluster: &Cluster) {
+    cluster.run(0, "fault heal --timeout 10s");
+    for node in &cluster.nodes {
+        node.wait_until_up(3).await;
+    }
+}
+
 #[tokio::test]
 async fn the_ring_spreads_keys_and_a_join_moves_copies_only_to_the_new_node() {
     let mut cluster = Cluster::start(4).await;
@@ -52,15 +64,18 @@ async fn a_quorum_is_two_of_three_replicas() {
 async fn version_vectors_keep_concurrent_writes_and_replace_those_that_were_read() {
     let cluster = Cluster::start(3).await;
     let replace = async |node, context: &str, value: &'static str| {
-        let put = cluster.request(node, Method::PUT, "kv/b/cart?w=all").header("quorate-context", context);
+        let put = cluster.request(node, Method::PUT, "kv/b/cart?w=one").header("quorate-context", context);
         assert_eq!(send(put.body(value)).await.status, 204);
     };
     cluster.put(0, "b/cart?w=all", "empty").await;
 
     let first = cluster.get(0, "b/cart").await;
+    cut_off_n3(&cluster).await;
     replace(1, &first.context, "tea").await;
     replace(2, &first.context, "milk").await;
-    let conflict = cluster.get(0, "b/cart").await;
+    heal(&cluster).await;
+
+    let conflict = cluster.get(0, "b/cart?r=all").await;
     assert_eq!(conflict.status, 409);
     let conflict: serde_json::Value = serde_json::from_str(&conflict.body).unwrap();
     let siblings = conflict["siblings"].as_array().unwrap().iter();
@@ -78,14 +93,10 @@ async fn cluster_with_a_stale_replica() -> Cluster {
     cluster.run(0, "workers pause hints --timeout 10s");
     cluster.run(0, "workers pause anti-entropy --timeout 10s");
 
-    cluster.run(0, "fault cut n3 --timeout 10s");
-    cluster.nodes[0].wait_until_up(2).await;
+    cut_off_n3(&cluster).await;
     assert_eq!(cluster.put(0, "b/k", "v").await.status, 204);
+    heal(&cluster).await;
 
-    cluster.run(0, "fault heal --timeout 10s");
-    for node in &cluster.nodes {
-        node.wait_until_up(3).await;
-    }
     assert_eq!(cluster.holders(0, "b/k"), ["n1", "n2"]);
     cluster
 }
