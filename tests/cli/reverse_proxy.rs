@@ -45,7 +45,7 @@ impl Proxy {
         let paths =
             ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
         let process = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}";
-        let configuration = format!("{process} http {{ access_log off; {} {block} }}", paths.concat());
+        let configuration = format!("{process} http {{ access_log off; gzip on; {} {block} }}", paths.concat());
         fs::write(files.path().join("nginx.conf"), configuration).unwrap();
 
         let nginx = Command::new("nginx").args(["-c", "nginx.conf", "-p"]).arg(files.path()).spawn().unwrap();
@@ -58,7 +58,7 @@ impl Proxy {
     fn curl(&self, target: &str, options: &[&str]) -> String {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--include", "--path-as-is", "--noproxy", "*"]).args(options);
-        let output = curl.arg(format!("{}/v1/kv/{target}?w=all&timeout=20s", self.url)).output().unwrap();
+        let output = curl.arg(format!("{}/v1/kv/{target}?consistency=all&timeout=20s", self.url)).output().unwrap();
         assert!(output.status.success(), "{target}: {}", stderr(&output));
         stdout(&output)
     }
@@ -98,6 +98,10 @@ fn nginx_recipe_changes_no_key_and_no_metadata() {
     proxy.put("b/meta", &["--data", "v", "--header", "Quorate-Meta-user_id: 7", "--header", "Quorate-Meta-a.b: 8"]);
     let object: serde_json::Value = serde_json::from_str(&direct(&["get", "b", "meta", "-o", "json"])).unwrap();
     assert_eq!(object["siblings"][0]["meta"], serde_json::json!({"user_id": "7", "a.b": "8"}));
+
+    proxy.put("b/page", &["--data", &"<p>".repeat(100), "--header", "Content-Type: text/html"]);
+    let response = proxy.curl("b/page", &["--compressed"]).to_lowercase();
+    assert!(response.contains("etag: \"") && response.contains("<p>"), "{response}");
 
     // A long header, and a value above nginx's own limit.
     direct(&["bucket", "set", "large", "max_value=2MiB"]);
