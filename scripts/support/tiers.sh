@@ -82,6 +82,17 @@ build_targets() {
   if [ ${#extended[@]} -gt 0 ]; then cargo_test "${extended[0]}" --no-run "${extended[@]/#/--test=}"; fi
 }
 
+# Fails if a line of tests/tiers.txt would put its test in no tier.
+check_tier_list() {
+  local tier target test
+  while read -r tier target test; do
+    if ! is_among "$target" "$(all_targets | xargs)" || ! is_among "$tier" basic extended slow ||
+      [ "$tier" = "$(tier_of "$target")" ] || [ -z "$test" ]; then
+      die "tests/tiers.txt: expected another tier than the target's own, a target and a test: $tier $target $test"
+    fi
+  done < <(grep -v '^#\|^$' tests/tiers.txt)
+}
+
 # Fails if tests/tiers.txt lists a test that the target $1 does not have.
 check_moved_tests() {
   local moved tests unknown

@@ -52,7 +52,7 @@ async fn an_embedded_node_caches_and_stores_for_its_region() {
     let mut config = embedded::config("service", &free_addresses(1)[0], cluster.nodes[0].seeds.clone());
     config.node.region = "edge".into();
     let node = Node::builder().config(config).start().await.unwrap();
-    node.wait_until_ready().await.unwrap();
+    tokio::time::timeout(Duration::from_secs(120), node.wait_until_ready()).await.expect("the node joins").unwrap();
     let open = |name| node.open_bucket(name).unwrap().timeout(Duration::from_secs(10));
 
     let pages = open("pages");
