@@ -62,7 +62,7 @@ impl ContextRead {
         let Some(r) = self.r else { return Ok(None) };
         let context = RequestContext { is_optional: self.may_miss, ..RequestContext::current() };
 
-        match context.scope(async { kv.get(id.clone(), uncached(r, options)).await }).await {
+        match context.scope(async { kv.get(id.clone(), without_waiting_for_repair(r, options)).await }).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if self.may_miss && lacks_replicas(error.code) => Ok(None),
             Err(error) if lacks_replicas(error.code) => {
@@ -93,8 +93,13 @@ pub(super) fn uncached(level: Level, read: ReadOptions) -> ReadOptions {
     ReadOptions { r, repair: is_single_replica(r).then_some(RepairMode::Async), ..read }
 }
 
+/// Returns options for the read at `r`. Read repair could make it wait for a disk that the write does not need.
+pub(crate) fn without_waiting_for_repair(r: Level, read: ReadOptions) -> ReadOptions {
+    ReadOptions { r, repair: Some(RepairMode::Async), ..read }
+}
+
 /// Returns whether a read at `strong` sees whatever one at `weak` is certain to see, for any number of replicas.
-fn implies(strong: Level, weak: Level) -> bool {
+pub(crate) fn implies(strong: Level, weak: Level) -> bool {
     match (strong, weak) {
         _ if strong == weak || strong == Level::All => true,
         (Level::EachQuorum, Level::Quorum | Level::LocalQuorum) => true,

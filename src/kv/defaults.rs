@@ -44,8 +44,8 @@ pub struct BucketDefaults {
     pub max_clock_drift: Option<Duration>,
     /// Whether the bucket is known not to be a cache.
     pub(crate) is_store: bool,
-    /// Whether a delete without a context removes only the versions that its replicas have, whatever their timestamps.
-    pub(crate) deletes_only_seen: bool,
+    /// Whether a write without a context replaces only the versions that its replicas have.
+    pub(crate) replaces_only_seen: bool,
     /// Longest time for which a cache records the absence of a key.
     pub(crate) negative_ttl: Duration,
 }
@@ -60,7 +60,7 @@ impl Default for BucketDefaults {
             load_timeout: Duration::ZERO,
             max_clock_drift: None,
             is_store: false,
-            deletes_only_seen: true,
+            replaces_only_seen: true,
             negative_ttl: Duration::ZERO,
         }
     }
@@ -80,10 +80,10 @@ impl BucketDefaults {
         };
         let r = if is_cache { Level::One } else { rules.r };
         let is_store = kind.is_some() && !is_cache;
-        let deletes_only_seen =
+        let replaces_only_seen =
             !is_cache && !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable));
         let BucketRules { w, sloppy, .. } = *rules;
-        Self { r, w, sloppy, needs_context, load_timeout, is_store, deletes_only_seen, ..Self::default() }
+        Self { r, w, sloppy, needs_context, load_timeout, is_store, replaces_only_seen, ..Self::default() }
     }
 
     /// Adds a cache's `negative_ttl`, which its `ttl` limits.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate::env::Env;
 use quorate::{BucketHandle, Client, ClientConfig, Level, Update};
 
-use crate::faults::{expect_exit, run, wait_for_n3};
+use crate::faults::{expect_exit, wait_for_n3};
 use crate::support::cpu;
 use crate::support::process::{Process, stderr, stdout};
 use crate::support::redis::Connection;
@@ -49,13 +49,20 @@ async fn rust_client_replaces_a_write_that_only_a_lagging_replica_has() {
         assert_eq!(near.get(key).await.unwrap(), None, "{key}");
     }
 
-    let (near, far) = (open(n1, "plain"), open(n3, "plain"));
-    far.put("single", "old").await.unwrap();
-    near.put("single", "new").await.unwrap();
-    assert_eq!(near.siblings("single").await.unwrap(), ["new"]);
-    far.put("many", "old").await.unwrap();
-    assert!(near.put_many([("many", "new"), ("other", "new")]).await.iter().all(Result::is_ok));
-    assert_eq!(near.siblings("many").await.unwrap(), ["new"]);
+    for bucket in ["plain", "blind"] {
+        let (near, far) = (open(n1, bucket), open(n3, bucket));
+        far.put("single", "old").await.unwrap();
+        near.put("single", "new").await.unwrap();
+        assert_eq!(near.siblings("single").await.unwrap(), ["new"], "{bucket}");
+        far.put("many", "old").await.unwrap();
+        assert!(near.put_many([("many", "new"), ("other", "new")]).await.iter().all(Result::is_ok));
+        assert_eq!(near.siblings("many").await.unwrap(), ["new"], "{bucket}");
+    }
+
+    cli(0, n1, "bucket set hot role=cache backing=plain --wait 20s");
+    open(n3, "plain").put("cached", "v").await.unwrap();
+    open(n1, "hot").delete("cached").await.unwrap();
+    assert_eq!(open(n1, "plain").get("cached").await.unwrap(), None);
 
     for bucket in ["redis1", "careful"] {
         let (near, far) = (open(n1, bucket).sets(), open(n3, bucket).sets());
@@ -74,18 +81,24 @@ async fn cli_and_redis_remove_a_write_that_only_a_lagging_replica_has() {
     for (key, levels) in [("bucket", ""), ("flag", " -w one"), ("local", " -w local_quorum")] {
         cli(0, n3, &format!("put plain {key} v"));
         cli(0, n1, &format!("delete plain {key}{levels}"));
-        assert!(stderr(&run(n1, &["get", "plain", key, "--timeout", "20s"])).contains("has no value"), "{key}");
+        cli(3, n1, &format!("get plain {key}"));
     }
+
+    // Here the read level misses the write, and the write level sees it.
+    cli(0, n1, "bucket set fast r=one w=quorum --wait 20s");
+    cli(0, n1, "put fast k v");
+    cli(0, n3, "delete fast k");
+    cli(3, n1, "get fast k -r all");
 
     cli(0, n3, "patch redis1 cli --add tea --add milk");
     cli(0, n1, "patch redis1 cli --remove tea");
     assert_eq!(stdout(&cli(0, n1, "get redis1 cli")), r#"["milk"]"#);
 
     let mut redis = Connection::open(("127.0.0.1", n1 + 3)).await.unwrap();
-    redis.expect(&[("SELECT 1", "+OK")]).await;
+    redis.expect(&[("SELECT 1", "OK")]).await;
     for (key, command) in [("member", "SREM member tea"), ("key", "DEL key")] {
         cli(0, n3, &format!("patch redis1 {key} --add tea"));
-        redis.expect(&[(command, ":1"), (&format!("SCARD {key}"), ":0")]).await;
+        redis.expect(&[(command, "1"), (&format!("SCARD {key}"), "0")]).await;
     }
 }
 
@@ -112,4 +125,22 @@ async fn without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_it_as
         assert!(stderr(&cli(0, n1, &format!("delete {bucket} k -w one"))).contains("read the current version at one"));
         assert_eq!(handle.level(Level::One).get("k").await.unwrap(), None);
     }
+}
+
+#[tokio::test]
+async fn a_put_at_one_needs_no_other_replicas_disk() {
+    let _cpu = cpu::shared().await;
+    let (_dev, n1, _) = start();
+    cli(0, n1, "fault hang-disk n3");
+
+    // A read that waited for the disk would use up this timeout, and the test its deadline.
+    let handle = open(n1, "plain").timeout(Duration::from_secs(30));
+    let puts = async {
+        for n in 0..10 {
+            handle.put("k", n.to_string()).await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), puts).await.expect("the puts wait for n3's disk");
+    assert_eq!(handle.level(Level::One).get("k").await.unwrap().unwrap(), "9");
+    cli(0, n1, "fault heal");
 }

@@ -59,10 +59,11 @@ def test_a_delete_removes_a_write_that_only_a_lagging_replica_has(lagging, key, 
 
 
 def test_a_put_or_removal_replaces_a_write_that_only_a_lagging_replica_has(lagging, key):
-    near, far = (client.bucket("plain", JSON) for client in lagging)
-    far.put(key, "old")
-    near.put(key, "new")
-    assert near.get(key).values == ["new"]
+    for name in ("plain", "blind"):
+        near, far = (client.bucket(name, JSON) for client in lagging)
+        far.put(key, "old", blind=True)
+        near.put(key, "new")
+        assert near.get(key).values == ["new"]
 
     for name in ("sets", "careful"):
         near, far = (client.bucket(name, JSON) for client in lagging)
@@ -81,7 +82,7 @@ def test_without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_the_c
                 bucket.put(key, 1)
                 assert isinstance(bucket.batch([Put(key, 2)])[0], WriteResult)
 
-                with pytest.raises(NotAppliedError) as refusal:
+                with pytest.raises(NotAppliedError, match="at r=all") as refusal:
                     bucket.delete(key)
                 assert refusal.value.code is ErrorCode.QUORUM_UNAVAILABLE
                 assert isinstance(bucket.batch([Delete(key)])[0], NotAppliedError)

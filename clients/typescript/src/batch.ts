@@ -113,8 +113,8 @@ async function readContexts<T>(core: Core<T>, items: Item<T>[], options: CallOpt
 
     for (const part of split(reads.values())) await sendWithRetries(core, part, options);
     for (const [write, { result }] of reads) {
-      if (!(result instanceof RequestError)) write.contextRead!.succeed(result!.context);
-      else if (!write.contextRead!.survives(result.code)) write.result = result;
+      if (result instanceof RequestError) write.result = write.contextRead!.fail(result);
+      else write.contextRead!.succeed(result!.context);
     }
   }
 }

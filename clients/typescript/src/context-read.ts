@@ -5,7 +5,7 @@
 // covers both.
 
 import type { Document } from './encode.js';
-import { type ErrorCode, lacksReplicas } from './errors.js';
+import { lacksReplicas, NotAppliedError, type RequestError } from './errors.js';
 import type { Level } from './options.js';
 
 const COUNTS: Partial<Record<Level, number>> = { any: 1, one: 1, two: 2, three: 3 };
@@ -44,11 +44,10 @@ export class ContextRead {
   }
 
   nextRead(): Document | undefined {
-    const level = this.r ?? this.w;
-    if (level === undefined) return undefined;
-    const { key_b64, sloppy } = this.write;
-    const isOptional = this.r !== undefined && this.mayMiss;
-    return { op: 'get', key_b64, sloppy, r: level === 'any' ? 'one' : level, isOptional };
+    const read: Document = { op: 'get', key_b64: this.write.key_b64, sloppy: this.write.sloppy };
+    // Read repair could make the first read wait for a disk that the write does not need.
+    if (this.r !== undefined) return { ...read, r: this.r, repair: 'async', isOptional: this.mayMiss };
+    return this.w === undefined ? undefined : { ...read, r: this.w === 'any' ? 'one' : this.w };
   }
 
   succeed(context: string | undefined): void {
@@ -57,17 +56,23 @@ export class ContextRead {
     this.r = undefined;
   }
 
-  /** Records a failed read, and returns whether the write may still go ahead. */
-  survives(code: ErrorCode): boolean {
-    const isAtAny = this.w === 'any';
-    if (this.r !== undefined) {
-      this.r = undefined;
-      // A client that may only write has no read to agree with.
-      const onlyWrites = code === 'forbidden' && (!this.takesContext || isAtAny);
-      return onlyWrites || (this.mayMiss && lacksReplicas(code));
+  /** Records a failed read. Returns the error of the write, or `undefined` if it may still go ahead. */
+  fail(error: RequestError): RequestError | undefined {
+    const { r, w } = this;
+    const { code, reason, requestId, retryAfterMs } = error;
+    if (r === undefined) {
+      this.w = undefined;
+      // A put at `any` must succeed with every owner down.
+      return w === 'any' && this.write.op === 'put' && code !== 'rate_limited' ? undefined : error;
     }
-    this.w = undefined;
-    // A put at `any` must succeed with every owner down.
-    return isAtAny && this.write.op === 'put' && code !== 'rate_limited';
+
+    this.r = undefined;
+    if (!lacksReplicas(code)) {
+      // A client that may only write has no read to agree with.
+      return code === 'forbidden' && (!this.takesContext || w === 'any') ? undefined : error;
+    }
+    if (this.mayMiss) return undefined;
+    const detail = `cannot read at r=${r} what to remove; to accept less, pass w to the call: ${error.detail}`;
+    return new NotAppliedError({ code, detail, reason, requestId, retryAfterMs, mayApply: false });
   }
 }

@@ -34,8 +34,8 @@ export interface Settings {
   w: Level;
   /** Whether a write without a context would become a sibling or be rejected. */
   needsContext: boolean;
-  /** Whether a delete without a context removes only the versions that its replicas have, whatever their timestamps. */
-  deletesOnlySeen: boolean;
+  /** Whether a write without a context replaces only the versions that its replicas have. */
+  replacesOnlySeen: boolean;
   /** Set only in a linearizable bucket. */
   maxClockDriftMs: number | undefined;
   isCache: boolean;
@@ -51,7 +51,7 @@ export function decodeSettings({ body }: Reply): Settings {
     r: role === 'cache' ? 'one' : (required('r', r) as Level),
     w: required('w', w) as Level,
     needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
-    deletesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
+    replacesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
@@ -217,7 +217,7 @@ export class Core<T> {
     // A removal that misses a version has no effect, so only the call itself can accept that.
     const mayMiss = !removes || ('w' in operation && operation.w !== undefined);
     if (!settings.needsContext) {
-      const needsFloor = removes && settings.deletesOnlySeen && r !== undefined;
+      const needsFloor = (removes || write.op === 'put') && settings.replacesOnlySeen && r !== undefined;
       return needsFloor ? new ContextRead(write, r, undefined, mayMiss) : undefined;
     }
     if (write.idempotency_key !== undefined) {
@@ -259,7 +259,9 @@ export class Core<T> {
       try {
         reads.succeed(await core.send(read, (result) => required('context', result.context), options));
       } catch (error) {
-        if (!(error instanceof NotAppliedError && reads.survives(error.code))) throw error;
+        if (!(error instanceof NotAppliedError)) throw error;
+        const refusal = reads.fail(error);
+        if (refusal) throw refusal;
       }
     }
 

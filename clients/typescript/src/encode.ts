@@ -18,6 +18,7 @@ export interface Document extends Patch {
   w?: Level;
   sloppy?: boolean;
   durable?: number;
+  repair?: 'async';
   ttl?: string;
   context?: string;
   floor?: string;
@@ -130,7 +131,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
 }
 
 export function objectRequest(bucket: string, document: Document): Request {
-  const { op, key_b64, r, w, sloppy, durable, ttl, if_match, value_b64 } = document;
+  const { op, key_b64, r, w, sloppy, durable, repair, ttl, if_match, value_b64 } = document;
   const headers: Request['headers'] = {
     'quorate-context': document.context,
     'quorate-floor': document.floor,
@@ -146,7 +147,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     method: op.toUpperCase(),
     // A key in the path would be subject to URL normalisation, such as the removal of `..`.
     path: `/v1/kv/${bucket}`,
-    query: { key_b64, r, w, sloppy, durable, ttl },
+    query: { key_b64, r, w, sloppy, durable, repair, ttl },
     headers,
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',

@@ -59,9 +59,11 @@ await suite('levels', () => {
 
   test('a put or removal replaces a write that only a lagging replica has', async () => {
     const key = randomUUID();
-    await open(2, 'plain').put(key, 'old');
-    await open(0, 'plain').put(key, 'new');
-    assert.deepEqual((await open(0, 'plain').get(key)).values, ['new']);
+    for (const name of ['plain', 'blind']) {
+      await open(2, name).put(key, 'old', { blind: true });
+      await open(0, name).put(key, 'new');
+      assert.deepEqual((await open(0, name).get(key)).values, ['new'], name);
+    }
 
     for (const name of ['sets', 'careful']) {
       await open(2, name).patch(key, { add: ['tea', 'milk'] });

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
 use crate::kv::cache::{CacheKv as _, CacheRead};
-use crate::kv::context_read::{lacks_replicas, readable};
-use crate::kv::{ReadOptions, WriteOptions};
+use crate::kv::context_read::{implies, lacks_replicas, readable};
+use crate::kv::{Kv as _, ReadOptions, WriteOptions};
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
@@ -67,10 +67,10 @@ impl Levels {
         WriteOptions { w: self.w.unwrap_or(default.w), sloppy: self.sloppy, timeout, ..default }
     }
 
-    /// Reads the versions that a write will replace, at the level of `-r` or else of the bucket.
+    /// Reads the versions that a write will replace: those that the read level sees, and those that the write level sees.
     ///
-    /// If the bucket's level is unavailable, a put reads at the write's level instead, and a version that this misses
-    /// survives as a sibling. A removal could then have no effect, so it does that only if a flag sets the write's level.
+    /// If the bucket's read level is unavailable, a put goes ahead, and a version that it misses survives as a sibling. A
+    /// removal could then have no effect, so it goes ahead only if a flag sets the write level.
     pub(crate) async fn read_before_write(
         self,
         client: &Client,
@@ -78,34 +78,41 @@ impl Levels {
         effect: Effect,
         timeout: Duration,
     ) -> Result<CacheRead, Failure> {
-        let read = async |levels: Self, floor| {
-            levels.apply_to(client).read(id.clone(), ReadOptions { floor, ..levels.read_options(timeout) }).await
+        let read = async |levels: Self, floor, is_optional| {
+            let client = levels.apply_to(client);
+            let read = client.read(id.clone(), ReadOptions { floor, ..levels.read_options(timeout) });
+            RequestContext { is_optional, ..RequestContext::current() }.scope(read).await
         };
         let failure = |error| Failure::from_read_error(&error);
+
         let may_miss = self.r.is_none() && (effect == Effect::Stores || self.w.is_some());
+        let at_r = match read(self, None, may_miss).await {
+            Ok(seen) if overwrites_without_context(&seen) => return Ok(seen),
+            Ok(seen) => Some(seen),
+            Err(error) if may_miss && lacks_replicas(error.code) => None,
+            Err(error) => return Err(failure(error)),
+        };
 
-        let context = RequestContext { is_optional: may_miss, ..RequestContext::current() };
-        let error = match context.scope(Box::pin(read(self, None))).await {
-            // The bucket's level need not overlap an earlier write within this region.
-            Ok(seen) if self.r.is_none() && self.writes_locally() => {
-                return read(self.with_local_reads(), Some(seen.answer.floor)).await.map_err(failure);
+        let defaults = client.bucket_defaults(id.bucket.clone(), timeout).await.map_err(failure)?;
+        let w = self.w.unwrap_or(defaults.w);
+        let at_w = Self::for_write(None, None, Some(w), self.sloppy);
+        let Some(at_r) = at_r else {
+            let seen = read(at_w, None, false).await.map_err(failure)?;
+            if effect == Effect::Removes || !self.writes_locally() {
+                let level = readable(w);
+                note(&format!("note: too few replicas are up for the read level; read the current version at {level}"));
             }
-            Err(error) if may_miss && lacks_replicas(error.code) => error,
-            result => return result.map_err(failure),
+            return Ok(seen);
         };
-
-        let w = match self.w {
-            None => client.bucket(&id.bucket, timeout).await.ok().and_then(|view| view.w.parse().ok()),
-            w => w,
-        };
-        let Some(w) = w else { return Err(failure(error)) };
-        let seen = read(Self::for_write(None, None, Some(w), self.sloppy), None).await.map_err(failure)?;
-
-        if effect == Effect::Removes || !self.writes_locally() {
-            let level = readable(w);
-            note(&format!("note: too few replicas are up for the read level; read the current version at {level}"));
+        if implies(self.r.unwrap_or(defaults.r), readable(w)) {
+            return Ok(at_r);
         }
-        Ok(seen)
+
+        match read(at_w, Some(at_r.answer.floor.clone()), effect == Effect::Stores).await {
+            // The put needs the same replicas, and its own error says more.
+            Err(_) if effect == Effect::Stores => Ok(at_r),
+            result => result.map_err(failure),
+        }
     }
 }
 

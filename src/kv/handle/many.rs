@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 
 use super::{BucketHandle, Codec, HandleError, Json, sole_value, uncached};
 use crate::kv::batch::{BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, Operation};
-use crate::kv::{BucketDefaults, Outcome, ReadAnswer, ReadOptions, Value, WriteOptions};
+use crate::kv::context_read::without_waiting_for_repair;
+use crate::kv::{BucketDefaults, Outcome, ReadAnswer, ReadOptions, Value};
 
 /// Bytes of values in one batch. The rest of its limit is for base64, keys and contexts.
 const MAX_VALUE_BYTES: usize = MAX_BATCH_BYTES / 2;
@@ -134,13 +135,20 @@ impl<C> BucketHandle<C> {
         }
         let Ok(defaults) = self.write_defaults().await else { return Vec::new() };
         let write = self.overrides.write(defaults);
+        let needs_floor = defaults.replaces_only_seen && self.overrides.context_read(defaults).r.is_some();
         let mut found = Vec::new().into_iter();
-        if defaults.needs_context {
+        if defaults.needs_context || needs_floor {
             found = self.read_contexts(&puts.keys, defaults).await.into_iter();
         }
+
         let put = |(key, value): (&String, &Value)| {
-            let context = if defaults.needs_context { Some(found.next()??.context) } else { None };
-            Some(Operation::Put(self.id(key).ok()?, value.clone(), WriteOptions { context, ..write.clone() }))
+            let mut options = write.clone();
+            if defaults.needs_context {
+                options.context = Some(found.next()??.context);
+            } else if needs_floor {
+                options.floor = Some(found.next()??.floor);
+            }
+            Some(Operation::Put(self.id(key).ok()?, value.clone(), options))
         };
         let operations = puts.keys.iter().zip(&puts.values).map(put).collect();
         self.send_batch(operations).await
@@ -153,7 +161,7 @@ impl<C> BucketHandle<C> {
 
         match reads.r {
             None => self.read_batch(keys, &uncached(reads.w, options)).await,
-            Some(r) if reads.r_is_enough() => self.read_batch(keys, &uncached(r, options)).await,
+            Some(r) if reads.r_is_enough() => self.read_batch(keys, &without_waiting_for_repair(r, options)).await,
             Some(_) => Vec::new(),
         }
     }

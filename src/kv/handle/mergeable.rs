@@ -102,7 +102,8 @@ impl<C: Codec> BucketHandle<C> {
         let defaults = self.write_defaults().await?;
         let mut options = WriteOptions { context, ..self.overrides.write(defaults) };
         if update.removes() && options.context.is_none() {
-            Box::pin(self.prepare_removal(&id, &mut options, defaults)).await?;
+            let reads = self.overrides.context_read(defaults);
+            Box::pin(self.read_before_write(&id, reads, &mut options, defaults)).await?;
         }
         let request = WriteRequest::update(id, update).with_options(options);
         let value = self.kv.submit(request).await?.siblings.into_iter().flatten().find_map(|sibling| sibling.value);

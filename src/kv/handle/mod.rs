@@ -37,7 +37,7 @@ pub use transaction::Transaction;
 
 use super::batch::BatchKv;
 use super::cache::{CacheProblem, CacheProblemKind};
-use super::context_read::{readable, uncached};
+use super::context_read::{ContextRead, readable, uncached};
 use super::near_cache::{NearCache, is_single_replica};
 use super::{BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, Session, Value, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
@@ -365,15 +365,15 @@ impl<C> BucketHandle<C> {
 
     async fn write(&self, id: ObjectId, value: Option<Value>, defaults: BucketDefaults) -> Result<(), Error> {
         let mut write = self.overrides.write(defaults);
-        if value.is_none() {
-            Box::pin(self.prepare_removal(&id, &mut write, defaults)).await?;
-        } else if defaults.needs_context {
-            let reads = self.overrides.context_read(defaults).may_miss_if(true);
-            match Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await {
-                Ok(found) => write.context = Some(found.context),
+        if defaults.needs_context || defaults.replaces_only_seen {
+            let mut reads = self.overrides.context_read(defaults);
+            if value.is_some() {
+                reads = reads.may_miss_if(true);
+            }
+            match Box::pin(self.read_before_write(&id, reads, &mut write, defaults)).await {
                 // A put at `any` must succeed with every owner down. It becomes a sibling.
-                Err(_) if write.w == Level::Any => {}
-                Err(error) => return Err(error),
+                Err(_) if write.w == Level::Any && value.is_some() => {}
+                result => result?,
             }
         }
 
@@ -384,19 +384,19 @@ impl<C> BucketHandle<C> {
         self.put_or_delete(request).await
     }
 
-    /// Makes a delete, or a patch that removes entries, cover every version that this handle is certain to read.
-    async fn prepare_removal(
+    /// Gives a write the context or floor with which it replaces every version that this handle is certain to read.
+    async fn read_before_write(
         &self,
         id: &ObjectId,
+        reads: ContextRead,
         write: &mut WriteOptions,
         defaults: BucketDefaults,
     ) -> Result<(), Error> {
-        let reads = self.overrides.context_read(defaults);
         let options = self.overrides.read(defaults);
 
         if defaults.needs_context {
             write.context = Some(reads.read(&*self.kv, id, options).await?.context);
-        } else if defaults.deletes_only_seen {
+        } else if defaults.replaces_only_seen {
             match reads.read_at_r(&*self.kv, id, options).await {
                 Ok(found) => write.floor = found.map(|found| found.floor),
                 // A client that may only write has no read to agree with.

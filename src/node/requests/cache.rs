@@ -11,6 +11,7 @@ use crate::features::atomic::AtomicPlan;
 use crate::features::cache::{CacheBucket, CacheHost, Source};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
+use crate::kv::context_read::{implies, readable, without_waiting_for_repair};
 use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
     WriteRequest, check_write, open_floor,
@@ -144,7 +145,11 @@ impl CacheRequests {
             }
             // A delete must also remove the siblings that the cache hid, and its context does not cover.
             let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
-            let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
+            let mut options = WriteOptions { w, context, ..options };
+            if value.is_none() {
+                options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
+            }
+            let options = self.with_stored_floor(&stored, options).await?;
             let write = WriteRequest { value, expires_at, options, ..WriteRequest::delete(stored) };
             return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
         }
@@ -153,6 +158,34 @@ impl CacheRequests {
             |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.clock().now().estimate().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
         self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }, first_attempt).await
+    }
+
+    /// Makes a delete without a context supersede what the cache would load at its read level. If that level is unavailable,
+    /// the delete fails, unless it is sloppy or has chosen another write level than the bucket's.
+    async fn with_floor_of_a_load(
+        &self,
+        bucket: &CacheBucket,
+        id: &ObjectId,
+        options: WriteOptions,
+    ) -> Result<WriteOptions, Error> {
+        let rules = self.catalog.rules_of(&id.bucket);
+        let (stored, r) = self.backing_request(bucket, id, rules.r)?;
+        let skips_read = self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ);
+        if options.context.is_some() || skips_read || implies(readable(options.w), r) {
+            return Ok(options);
+        }
+
+        let began = self.node.env.clock.now();
+        let may_miss = options.sloppy || options.w != self.backing_request(bucket, id, rules.w)?.1;
+        let read = ReadOptions { timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
+        let floor = match self.read_stored(&stored, without_waiting_for_repair(r, read)).await {
+            Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
+            Err(_) if may_miss => options.floor.clone(),
+            Err(error) => return Err(error),
+        };
+
+        let timeout = options.timeout.saturating_sub(self.node.env.clock.now().since(began)).max(options.timeout / 2);
+        Ok(WriteOptions { floor, timeout, ..options })
     }
 
     /// Makes a write without a context supersede what a quorum read shows, by adding that read's session floor. A context

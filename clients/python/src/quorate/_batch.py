@@ -105,8 +105,8 @@ def _read_and_send(
         for index, found in (yield from _send_all(bucket, reads)).items():
             if isinstance(found, ReadResult):
                 waiting[index].succeed(found.context)
-            elif isinstance(found, RequestError) and not waiting[index].survives(found.code):
-                results[index] = found
+            elif isinstance(found, RequestError) and (refusal := waiting[index].fail(found)):
+                results[index] = refusal
                 del waiting[index]
 
     remaining = {index: document for index, document in documents.items() if index not in results}

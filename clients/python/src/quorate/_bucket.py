@@ -40,8 +40,8 @@ class Settings:
     w: str
     needs_context: bool
     """Whether a write without a context would become a sibling or be rejected."""
-    deletes_only_seen: bool
-    """Whether a delete without a context removes only the versions that its replicas have."""
+    replaces_only_seen: bool
+    """Whether a write without a context replaces only the versions that its replicas have."""
     max_clock_drift: float | None
     """Set only in a linearizable bucket."""
     is_cache: bool
@@ -62,7 +62,7 @@ class Settings:
             r=r,
             w=body["w"],
             needs_context=needs_context and not is_cache,
-            deletes_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
+            replaces_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
             max_clock_drift=drift,
             is_cache=is_cache,
             negative_ttl=negative_ttl,
@@ -213,7 +213,7 @@ class BucketCore(Generic[T]):
         # A removal that misses a version has no effect, so only the call itself can accept that.
         may_miss = not removes or "w" in operation.options
         if not settings.needs_context:
-            needs_floor = removes and settings.deletes_only_seen and r is not None
+            needs_floor = (removes or write["op"] == "put") and settings.replaces_only_seen and r is not None
             return ContextRead(write, r, None, may_miss) if needs_floor else None
         if "idempotency_key" in write:
             # A repeat would read another context, and the node would take it for a different request.
@@ -246,8 +246,8 @@ class BucketCore(Generic[T]):
             try:
                 reads.succeed((yield from core.send(read, lambda result: result["context"])))
             except NotAppliedError as error:
-                if not reads.survives(error.code):
-                    raise
+                if refusal := reads.fail(error):
+                    raise refusal from None
 
         with unknown_if_repeat(document):
             return (yield from core.send(document, decode))

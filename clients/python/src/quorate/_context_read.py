@@ -4,9 +4,9 @@ A write replaces every earlier write that a read at `r` or at `w` is certain to 
 implies the other. Otherwise a session passes the floor of the first read to the second, whose context then covers both.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from ._errors import LACKS_REPLICAS, ErrorCode
+from ._errors import LACKS_REPLICAS, ErrorCode, NotAppliedError, RequestError
 from ._operations import Level
 from ._wire import Document
 
@@ -54,8 +54,9 @@ class ContextRead:
         if level is None:
             return None
         read: Document = {name: self.write[name] for name in ("key_b64", "sloppy", "timeout") if name in self.write}
-        if self.r is not None and self.may_miss:
-            read["is_optional"] = True
+        if self.r is not None:
+            # Read repair could make the read wait for a disk that the write does not need.
+            read |= {"repair": "async", "is_optional": self.may_miss}
         return {**read, "op": "get", "r": "one" if level == "any" else level}
 
     def succeed(self, context: str) -> None:
@@ -65,13 +66,20 @@ class ContextRead:
             self.w = None
         self.r = None
 
-    def survives(self, code: ErrorCode) -> bool:
-        """Records a failed read, and returns whether the write may still go ahead."""
-        if self.r is not None:
-            self.r = None
+    def fail(self, error: RequestError) -> RequestError | None:
+        """Records a failed read. Returns the error of the write, or `None` if it may still go ahead."""
+        if self.r is None:
+            # A put at `any` must succeed with every owner down.
+            level, self.w = self.w, None
+            is_put_at_any = level == "any" and self.write["op"] == "put"
+            return None if is_put_at_any and error.code is not ErrorCode.RATE_LIMITED else error
+
+        level, self.r = self.r, None
+        if error.code not in LACKS_REPLICAS:
             # A client that may only write has no read to agree with.
-            only_writes = code is ErrorCode.FORBIDDEN and (not self._takes_context or self.w == "any")
-            return only_writes or (self.may_miss and code in LACKS_REPLICAS)
-        # A put at `any` must succeed with every owner down.
-        level, self.w = self.w, None
-        return level == "any" and self.write["op"] == "put" and code is not ErrorCode.RATE_LIMITED
+            only_writes = error.code is ErrorCode.FORBIDDEN and (not self._takes_context or self.w == "any")
+            return None if only_writes else error
+        if self.may_miss:
+            return None
+        detail = f"cannot read at r={level} what to remove; to accept less, pass w to the call: {error.detail}"
+        return NotAppliedError(replace(error.args[0], detail=detail))

@@ -24,7 +24,7 @@ T = TypeVar("T")
 Document = dict[str, Any]
 
 _MAX_KEY_BYTES = 1024
-_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl")
+_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "repair")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
     "context": "quorate-context",
