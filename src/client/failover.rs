@@ -30,12 +30,10 @@ use crate::protocol::types::Mono;
 
 /// Extra time to wait for a response beyond the timeout sent to the node.
 const GRACE: Duration = Duration::from_millis(250);
+/// An attempt of a read that the caller can do without gets a fifth of the timeout, but at least this long.
+const MIN_OPTIONAL_WAIT: Duration = Duration::from_secs(1);
 /// Further delay after a refusal by a `max_rate`. A node saves up the rate of one second, so this wastes none.
 pub(super) const RATE_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(500) };
-
-fn is_optional() -> bool {
-    RequestContext::read(|context| Some(context.is_optional)).unwrap_or(false)
-}
 
 impl Client {
     /// Returns a client for a bulk command, which a `max_rate` slows down however long that takes.
@@ -77,10 +75,13 @@ impl Client {
         }
         let start = env.clock.now();
         let left = |budget: Duration| budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
+        let is_optional = RequestContext::read(|context| Some(context.is_optional)).unwrap_or(false);
+        let longest_attempt =
+            if is_optional { (budget / 5).clamp(MIN_OPTIONAL_WAIT, MAX_TIMEOUT) } else { MAX_TIMEOUT };
         let send = |at: usize, began: Mono, (time, grace): (Duration, Duration), is_retry: bool| {
             let target = &targets[at];
             let request = &request;
-            let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
+            let time = time.clamp(Duration::from_millis(1), longest_attempt);
             async move {
                 let age = || request.retry_age.unwrap_or_default().saturating_add(env.clock.now().since(called));
                 let sent = target.send(inner, request, timed.then_some(time), is_retry.then(age));
@@ -180,7 +181,7 @@ impl Client {
                 // A write still in flight on another node may yet be applied.
                 RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
                 RetryDecision::GiveUp(error) => return Err(Error { outcome: Outcome::Unknown, ..error }),
-                RetryDecision::Again if is_unavailable && started >= targets.len() && is_optional() => {
+                RetryDecision::Again if is_unavailable && started >= targets.len() && is_optional => {
                     return Err(retry.final_error());
                 }
                 RetryDecision::Again => {}

@@ -24,6 +24,8 @@ import { traceHeaders } from './trace.js';
 const MAX_NODE_TIMEOUT_MS = 30_000;
 /** Extra time to wait for a response beyond the timeout sent to the node. */
 const GRACE_MS = 250;
+/** An attempt of a read that the caller can do without gets a fifth of the timeout, but at least this long. */
+const MIN_OPTIONAL_WAIT_MS = 1000;
 /** The codes with which Node.js reports that it could not connect, or did not accept the node's certificate. */
 const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT/;
 
@@ -113,7 +115,8 @@ export class Nodes {
       const [node, started] = [queue[0]!, performance.now()];
       const canFailOver = attempts < count && attempts < this.maxAttempts;
       const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
-      const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
+      const longest = request.isOptional ? Math.max((deadline - began) / 5, MIN_OPTIONAL_WAIT_MS) : Infinity;
+      const limit = Math.min(share, longest, MAX_NODE_TIMEOUT_MS);
       if (mayApply || request.firstAttemptAt) {
         request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(started - began)}` } };
       }

@@ -86,7 +86,7 @@ pub(crate) struct RequestContext {
     pub(crate) timeline: Option<Timeline>,
     /// Whether a listener is repeating an operation whose failure the metrics have already counted.
     pub(crate) is_retry: bool,
-    /// Whether the caller can do without this read. A client then tries each node once, and does not wait for replicas.
+    /// Whether the caller can do without this read. If replicas are missing, a client tries each node once and briefly.
     #[cfg_attr(not(feature = "client"), expect(dead_code, reason = "only the remote client retries"))]
     pub(crate) is_optional: bool,
 }

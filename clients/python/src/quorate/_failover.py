@@ -35,6 +35,8 @@ R = TypeVar("R")
 _MAX_NODE_TIMEOUT = 30
 # Extra time to wait for a response beyond the timeout sent to the node.
 _GRACE = 0.25
+# An attempt of a read that the caller can do without gets a fifth of the timeout, but at least this long.
+_MIN_OPTIONAL_WAIT = 1
 
 
 class NearCacheOptions(TypedDict):
@@ -118,6 +120,8 @@ class Nodes:
             started = time.monotonic()
             can_fail_over = attempts < count and attempts < self.max_attempts
             limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
+            if request.is_optional:
+                limit = min(limit, max((deadline - began) / 5, _MIN_OPTIONAL_WAIT))
             retry_age = started - began if may_apply or request.first_attempt_at else None
             reply = yield Send(self._build(node, request, limit, retry_age))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
