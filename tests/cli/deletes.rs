@@ -106,6 +106,10 @@ async fn cli_and_redis_remove_a_write_that_only_a_lagging_replica_has() {
 async fn without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_it_asks_for_less() {
     let _cpu = cpu::shared().await;
     let (_dev, n1, _) = start();
+    // Both remaining replicas take part, so that each read sees the last write.
+    for bucket in ["plain", "blind"] {
+        cli(0, n1, &format!("bucket set {bucket} w=two --wait 20s"));
+    }
     cli(0, n1, "fault cut n3");
     wait_for_n3(n1, "down");
 
@@ -117,13 +121,13 @@ async fn without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_it_as
         let refusal = handle.timeout(Duration::from_secs(2)).delete("k").await.unwrap_err();
         assert!(refusal.to_string().contains("r=all"), "{refusal}");
         expect_exit(4, n1, &["delete", bucket, "k"]);
-        assert_eq!(handle.level(Level::One).get("k").await.unwrap().unwrap(), "second");
+        assert_eq!(handle.level(Level::Two).get("k").await.unwrap().unwrap(), "second");
 
-        handle.write_level(Level::One).delete("k").await.unwrap();
-        assert_eq!(handle.level(Level::One).get("k").await.unwrap(), None);
+        handle.write_level(Level::Two).delete("k").await.unwrap();
+        assert_eq!(handle.level(Level::Two).get("k").await.unwrap(), None);
         cli(0, n1, &format!("put {bucket} k third"));
-        assert!(stderr(&cli(0, n1, &format!("delete {bucket} k -w one"))).contains("read the current version at one"));
-        assert_eq!(handle.level(Level::One).get("k").await.unwrap(), None);
+        assert!(stderr(&cli(0, n1, &format!("delete {bucket} k -w two"))).contains("read the current version at two"));
+        assert_eq!(handle.level(Level::Two).get("k").await.unwrap(), None);
     }
 }
 
@@ -141,6 +145,6 @@ async fn a_put_at_one_needs_no_other_replicas_disk() {
         }
     };
     tokio::time::timeout(Duration::from_secs(120), puts).await.expect("the puts wait for n3's disk");
-    assert_eq!(handle.level(Level::One).get("k").await.unwrap().unwrap(), "9");
+    assert_eq!(handle.level(Level::Two).get("k").await.unwrap().unwrap(), "9");
     cli(0, n1, "fault heal");
 }

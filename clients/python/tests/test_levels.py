@@ -77,8 +77,9 @@ def test_without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_the_c
     until(lambda: "down" in run(nodes, "members"))
     try:
         with Client(nodes.endpoints[0], timeout=30, max_attempts=2) as client:
+            # Both remaining replicas take part, so that each read sees the last write.
             for name in ("plain", "blind"):
-                bucket = client.bucket(name, JSON, w="one")
+                bucket = client.bucket(name, JSON, w="two")
                 bucket.put(key, 1)
                 assert isinstance(bucket.batch([Put(key, 2)])[0], WriteResult)
 
@@ -86,10 +87,10 @@ def test_without_its_read_level_a_put_goes_ahead_and_a_delete_fails_unless_the_c
                     bucket.delete(key)
                 assert refusal.value.code is ErrorCode.QUORUM_UNAVAILABLE
                 assert isinstance(bucket.batch([Delete(key)])[0], NotAppliedError)
-                assert bucket.get(key, r="one").values == [2]
+                assert bucket.get(key, r="two").values == [2]
 
-                bucket.delete(key, w="one")
-                assert not bucket.get(key, r="one").exists
+                bucket.delete(key, w="two")
+                assert not bucket.get(key, r="two").exists
     finally:
         run(nodes, "fault", "heal")
         nodes.wait_until_healthy()

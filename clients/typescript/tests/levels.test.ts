@@ -76,17 +76,18 @@ await suite('levels', () => {
     await run('fault', 'cut', 'n3');
     await until(async () => (await run('members')).includes('down'));
 
+    // Both remaining replicas take part, so that each read sees the last write.
     for (const name of ['plain', 'blind']) {
-      const [bucket, key] = [open(0, name, { w: 'one' }), randomUUID()];
+      const [bucket, key] = [open(0, name, { w: 'two' }), randomUUID()];
       await bucket.put(key, 1);
       assert.ok(!((await bucket.batch([{ op: 'put', key, value: 2 }]))[0] instanceof RequestError));
 
       assert.equal((await failure(bucket.delete(key), NotAppliedError)).code, 'quorum_unavailable');
       assert.ok((await bucket.batch([{ op: 'delete', key }]))[0] instanceof NotAppliedError);
-      assert.deepEqual((await bucket.get(key, { r: 'one' })).values, [2]);
+      assert.deepEqual((await bucket.get(key, { r: 'two' })).values, [2]);
 
-      await bucket.delete(key, { w: 'one' });
-      assert.equal((await bucket.get(key, { r: 'one' })).exists, false);
+      await bucket.delete(key, { w: 'two' });
+      assert.equal((await bucket.get(key, { r: 'two' })).exists, false);
     }
   });
 });
