@@ -19,6 +19,9 @@ depends_on_real_time() { ! is_among "$1" models sim turmoil repo; }
 
 tier_of() { if is_among "$1" "${BASIC_TARGETS[@]}"; then echo basic; else echo extended; fi; }
 
+# Checks whether the target $1 is built without optimisation. Its tests in a later tier get that tier's build.
+uses_demo_build() { [ -z "${QUORATE_FULL:-}" ] && [ "$(tier_of "$1")" = basic ] && is_among "${tier:?}" basic all; }
+
 # Prints the tests that tests/tiers.txt moves out of the target $1. $2: only those that go to this tier.
 moved_tests() {
   awk -v target="$1" -v tier="${2:-}" '!/^#/ && $2 == target && (tier == "" || $1 == tier) { print $3 }' tests/tiers.txt
@@ -43,7 +46,7 @@ cargo_test() (
     *) options=(--test "$target") ;;
   esac
 
-  if [ -n "${QUORATE_FULL:-}" ] || [ "$(tier_of "$target")" = extended ]; then
+  if ! uses_demo_build "$target"; then
     use_test_build
     options+=(--release --features unstable)
   elif [ "$target" = unit ]; then
@@ -59,7 +62,7 @@ cargo_test() (
 
 # Prints the path of the binary that the tests of the target $1 run.
 binary_of() (
-  if [ -n "${QUORATE_FULL:-}" ] || [ "$(tier_of "$1")" = extended ]; then
+  if ! uses_demo_build "$1"; then
     use_test_build
     echo "$CARGO_TARGET_DIR/release/quorate"
   else
@@ -73,7 +76,7 @@ build_targets() {
   for name in "$@"; do
     case $name in
       unit | bins | doctests) ;;
-      *) if [ "$(tier_of "$name")" = basic ]; then basic+=("$name"); else extended+=("$name"); fi ;;
+      *) if uses_demo_build "$name"; then basic+=("$name"); else extended+=("$name"); fi ;;
     esac
   done
 
@@ -106,14 +109,14 @@ check_moved_tests() {
 
 # Runs the tests of the target $1 that are in the tier $2, and prints their CPU time. Then: arguments of the test harness.
 run_tests() {
-  local target=$1 tier=$2 name cargo_options=() options=("${@:3}")
-  if [ "$tier" != all ]; then
+  local target=$1 wanted=$2 name cargo_options=() options=("${@:3}")
+  if [ "$wanted" != all ]; then
     check_moved_tests "$target" || return
     options+=(--exact)
-    if [ "$tier" = "$(tier_of "$target")" ]; then
+    if [ "$wanted" = "$(tier_of "$target")" ]; then
       for name in $(moved_tests "$target"); do options+=(--skip "$name"); done
     else
-      for name in $(moved_tests "$target" "$tier"); do options+=("$name"); done
+      for name in $(moved_tests "$target" "$wanted"); do options+=("$name"); done
     fi
   fi
 
