@@ -79,6 +79,12 @@ impl Request {
         self.headers.push((name.to_owned(), value.into()));
     }
 
+    /// Tells the node that this client has just made up the idempotency keys. The age of a retry overrides that.
+    pub(super) fn mark_first_attempt(&mut self) {
+        let (name, first) = wire::ATTEMPT;
+        self.header(name, first);
+    }
+
     /// Returns the request for one attempt, with `Quorate-Retry-Age` if it is a retry.
     pub(super) fn for_attempt(&self, retry_age: Option<Duration>) -> std::borrow::Cow<'_, Self> {
         let mut request = std::borrow::Cow::Borrowed(self);

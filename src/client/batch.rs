@@ -119,6 +119,7 @@ impl Client {
         let mut ops = Vec::with_capacity(items.len());
         let mut explain = false;
         let mut safe = true;
+        let mut has_own_keys = false;
         let mut trace = None;
         let mut oldest_retry = None;
         for (position, mut item) in items {
@@ -132,6 +133,7 @@ impl Client {
                     oldest_retry = oldest_retry.max(*retry_age);
                     explain |= options.explain;
                     trace = trace.or(options.trace);
+                    has_own_keys |= options.idempotency_key.is_some();
                     if options.idempotency_key.is_none() && self.inner.config.idempotent {
                         options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
                     }
@@ -147,6 +149,9 @@ impl Client {
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);
         request.retry_age = oldest_retry;
+        if !has_own_keys {
+            request.mark_first_attempt();
+        }
         request.trace(trace);
         if explain {
             request.param("explain", "1");

@@ -18,6 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error as ThisError;
 
+use crate::kv::Patch;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
     SkipRequest,
@@ -36,6 +37,7 @@ use crate::kv::{
 };
 use crate::kv::{ElementPage, Value};
 use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Bucket, ObjectId, Wall, parse};
 
 mod attempt;
@@ -510,6 +512,7 @@ impl Client {
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
+        let returns_value = request.returns_value();
         let WriteRequest {
             id,
             value,
@@ -520,14 +523,17 @@ impl Client {
             retry_age,
             ignores_limits,
             requires_cache,
+            keep_ttl,
+            lookup,
         } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
             (None, None) => Method::DELETE,
         };
-        options.return_body |= patch.is_some();
-        if options.idempotency_key.is_none() && self.inner.config.idempotent {
+        options.return_body = returns_value;
+        let has_new_key = options.idempotency_key.is_none() && self.inner.config.idempotent;
+        if has_new_key {
             options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
         }
         let safe = options.idempotency_key.is_some();
@@ -539,6 +545,14 @@ impl Client {
         if ignores_limits {
             request.param("ignore_limits", "true".to_owned());
         }
+        if keep_ttl {
+            request.param("keep_ttl", "true");
+        }
+        if lookup == AttemptLookup::Never {
+            request.param("one_round_trip", "true");
+        } else if has_new_key && options.context.is_some() {
+            request.mark_first_attempt();
+        }
         if requires_cache {
             request.header(crate::kv::wire::cache::ROLE, "cache");
         }
@@ -548,8 +562,10 @@ impl Client {
             Some(Condition::Exists) => request.header("if-match", "*"),
             Some(Condition::Version(version)) => request.header("if-match", format!("\"{version}\"")),
         }
-        if let Some(patch) = patch {
-            request.json(serde_json::to_vec(&crate::kv::Update::from(patch)).unwrap_or_default());
+        match patch {
+            None => {}
+            Some(Patch::Touch) => request.param("touch", "true"),
+            Some(patch) => request.json(serde_json::to_vec(&crate::kv::Update::from(patch)).unwrap_or_default()),
         }
         let answer = self.execute(Route::Owners(&id), request, options.timeout, safe, true).await?;
         attempt::write_answer(&answer, &options)

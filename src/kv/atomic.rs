@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admin::BucketRules;
+use super::expiry::mark_request;
 use super::{
     ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Patch, ReadAnswer, SiblingView,
     Value, WriteAnswer, WriteRequest, check_write, request_of, requested_lifetime,
@@ -183,13 +184,16 @@ impl WriteRequest {
             let detail = "this bucket rejects unconditional writes; send If-Match or If-None-Match";
             return Err(Error::refused(ErrorCode::ContextRequired, detail));
         }
+        self.check_touch_has_expiry(rules.ttl)?;
         let expiry = match (expires_at, options.ttl) {
             (Some(at), _) => Expiry::At(*at),
-            (None, Lifetime::UNSPECIFIED) if patch.is_some() => Expiry::Keep,
+            (None, _) if self.keep_ttl => Expiry::Keep,
+            (None, Lifetime::UNSPECIFIED) if patch.is_some() && !self.is_touch() => Expiry::Keep,
             (None, ttl) => ttl.within(rules.ttl).map_or(Expiry::Never, Expiry::After),
         };
         let action = match (patch, value.clone()) {
             (Some(Patch::Increment(amount)), _) => Action::Increment(*amount, expiry),
+            (Some(Patch::Touch), _) => Action::Touch(expiry),
             (Some(Patch::Update(_)), _) => return Err(super::mergeable::not_mergeable_error(id)),
             (None, Some(Value { bytes, content_type, meta })) => {
                 Action::Put(Entry { value: bytes, content_type, meta, ..Entry::default() }, expiry)
@@ -203,7 +207,7 @@ impl WriteRequest {
             idempotency,
             first_attempt: None,
             max_value: rules.max_value,
-            default_ttl: rules.ttl,
+            default_ttl: if self.keep_ttl { options.ttl.within(rules.ttl) } else { rules.ttl },
         })
     }
 
@@ -226,7 +230,9 @@ impl WriteRequest {
 
     fn idempotency(&self, key: &[u8], id: &ObjectId, condition: Option<Condition>) -> Idempotency {
         let lifetime = requested_lifetime(self.options.ttl, self.expires_at);
-        let (request, contents) = request_of(key, id, self.value.as_ref(), lifetime, None);
+        let touched = Value::default();
+        let value = if self.is_touch() { Some(&touched) } else { self.value.as_ref() };
+        let (request, contents) = mark_request(request_of(key, id, value, lifetime, None), self.expiry_change());
         let mut hasher = blake3::Hasher::new();
         hasher.update(&contents.0);
         match condition {
@@ -250,8 +256,12 @@ impl WriteRequest {
         explain: Option<Explain>,
         now: Wall,
     ) -> Result<WriteAnswer, Error> {
+        if self.is_touch() && applied.output == Err(Rejection::ConditionFailed) && !applied.exists {
+            return Err(Error::no_value());
+        }
+
         let output = applied.output.clone().map_err(|rejection| rejection_error(&self.id, rejection, &applied))?;
-        let returns_body = self.options.return_body || self.patch.is_some();
+        let returns_body = self.returns_value();
         let value = if self.patch.is_some() { Some(counter(output)) } else { self.value };
         let view = |value| sibling_view(value, applied.version, now, applied.expires_at);
         Ok(WriteAnswer {

@@ -129,7 +129,7 @@ impl BatchItem {
     const fn returns_value(&self) -> bool {
         match self {
             Self::Read(..) => true,
-            Self::Write(request) => request.options.return_body || request.patch.is_some(),
+            Self::Write(request) => request.returns_value(),
         }
     }
 }

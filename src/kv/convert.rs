@@ -23,7 +23,7 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
         return Vec::new();
     }
     if let Some(state) = State::of(object, now) {
-        return state.iter().map(super::mergeable::view).collect();
+        return state.iter().filter(|state| !state.has_outlived_delete()).map(super::mergeable::view).collect();
     }
     let payloads = object.siblings().iter().flat_map(|s| s.payloads.iter().map(|payload| (s.dot, payload)));
     // The only tombstone beside a linearizable key's value is a promise.

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::admin::BucketRules;
+use super::expiry::mark_request;
 use super::{
     ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Patch, SiblingView, Value, WriteAnswer,
     WriteRequest, check_write, etag_of, request_of, requested_lifetime,
@@ -39,9 +40,12 @@ impl WriteRequest {
             let detail = "this bucket rejects removes without a context; read the key first and send its context";
             return Err(Error::refused(ErrorCode::ContextRequired, detail));
         }
+        self.check_touch_has_expiry(rules.ttl)?;
+
+        let names_expiry = self.is_touch() || self.options.ttl != Lifetime::UNSPECIFIED || self.expires_at.is_some();
         Ok(Command {
             data_type,
-            keeps_expiry: self.options.ttl == Lifetime::UNSPECIFIED && self.expires_at.is_none(),
+            keeps_expiry: self.keep_ttl || !names_expiry,
             deletes_if_empty: update.deletes_if_empty,
             max_value: rules.max_value,
             ignores_limits: self.ignores_limits,
@@ -54,6 +58,7 @@ impl WriteRequest {
         match &self.patch {
             Some(Patch::Update(update)) => Cow::Borrowed(update),
             Some(Patch::Increment(amount)) => Cow::Owned(Update::new().increment(*amount)),
+            Some(Patch::Touch) => Cow::Owned(Update::new().deleting_if_empty()),
             None => Cow::Owned(Update::new().clear().deleting_if_empty()),
         }
     }
@@ -64,7 +69,7 @@ impl WriteRequest {
         let contents =
             self.patch.as_ref().map(|_| Value::from(serde_json::to_vec(&self.as_update()).unwrap_or_default()));
         let lifetime = requested_lifetime(self.options.ttl, self.expires_at);
-        Some(request_of(key, &self.id, contents.as_ref(), lifetime, context))
+        Some(mark_request(request_of(key, &self.id, contents.as_ref(), lifetime, context), self.expiry_change()))
     }
 
     /// Builds the response to a patch or delete that resulted in `object`.
@@ -136,6 +141,7 @@ impl From<Rejection> for Error {
             Rejection::TooManyEntries(_) | Rejection::ValueTooLarge { .. } => (ErrorCode::ValueTooLarge, None),
             Rejection::KeyReused => (ErrorCode::IdempotencyReused, None),
             Rejection::RetryTooOld => return Self::retry_too_old(),
+            Rejection::NoValue => return Self::no_value(),
             Rejection::Unreadable(_) => (ErrorCode::Internal, None),
         };
         reason.into_iter().fold(Self::refused(code, rejection.to_string()), Self::with_reason)

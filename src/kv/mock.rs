@@ -19,6 +19,7 @@ use crate::kv::admin::{
     DrainAdmin, FaultAdmin, HintAdmin, LayoutAdmin, NodeView, OwnerView, Owners, PartitionView, RepairAdmin, RingView,
     SnapshotAdmin, Status, TombstoneAdmin, WorkerAdmin,
 };
+use crate::kv::expiry::mark_request;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
@@ -28,7 +29,7 @@ use crate::kv::{
 };
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::{
-    Dot, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
+    Dot, ExpiryChange, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, touch, write,
 };
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::BucketKind;
@@ -273,7 +274,10 @@ impl MockKv {
     }
 
     fn write_object(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        let WriteRequest { id, value, ref options, expires_at, .. } = request;
+        let expiry = request.expiry_change();
+        request.check_touch_has_expiry(state.buckets.ttl(&state.buckets.stored_id(&request.id).bucket))?;
+        let value = if request.is_touch() { Some(super::Value::default()) } else { request.value };
+        let WriteRequest { id, ref options, expires_at, .. } = request;
         let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
         // Writes always build on the latest state, so the floor only needs validating.
@@ -283,11 +287,12 @@ impl MockKv {
         let context = context.map(|(_, context)| context);
         check_write(value.as_ref(), options, self.rules.max_value as u64)?;
         let request = options.idempotency_key.as_ref().map(|key| {
-            request_of(key, id, value.as_ref(), requested_lifetime(options.ttl, expires_at), context.as_ref())
+            let lifetime = requested_lifetime(options.ttl, expires_at);
+            mark_request(request_of(key, id, value.as_ref(), lifetime, context.as_ref()), expiry)
         });
         let supersedes = match context {
             Some(context) => Supersedes::Covered(context),
-            None if self.rules.reject_blind => {
+            None if self.rules.reject_blind && expiry != ExpiryChange::Touch => {
                 let detail = "this bucket requires a context on writes; read the key and send its Quorate-Context";
                 return Err(Error::refused(ErrorCode::ContextRequired, detail));
             }
@@ -310,7 +315,19 @@ impl MockKv {
         let default_ttl = state.buckets.ttl(&id.bucket).filter(|_| value.is_some());
         let mut payload = payload_of(value, wall);
         payload.expires_at = expires_at.or(options.ttl.within(default_ttl).map(|time| wall + time));
-        let minted = write(&local, Write { payload, supersedes, request }, ACTOR, reading, Stamp::default(), &rules);
+        let mut change = Write { payload, supersedes, request };
+        match (expiry, local.longest_lived(wall)) {
+            (ExpiryChange::Touch, None) => return Err(Error::no_value()),
+            (ExpiryChange::Touch, Some(_)) => {
+                let touched = touch(&local, &change, ACTOR, reading, wall, &rules);
+                let answer = self.answer(id, &touched.object, touched.dot, false, counted, options, wall);
+                state.objects.insert(id.clone(), touched.object);
+                return Ok(WriteAnswer { expires_at: change.payload.expires_at, ..answer });
+            }
+            (ExpiryChange::Keep, Some(current)) => change.payload.expires_at = current.expires_at,
+            (ExpiryChange::Keep | ExpiryChange::Replace, _) => {}
+        }
+        let minted = write(&local, change, ACTOR, reading, Stamp::default(), &rules);
         if minted.object.siblings().len() > self.rules.max_siblings {
             let detail =
                 format!("the object has {} siblings: read them, then write with their context", local.siblings().len());

@@ -35,6 +35,7 @@ pub(crate) mod defaults;
 mod elements;
 pub(crate) mod ensure;
 mod error;
+pub(crate) mod expiry;
 mod forward;
 mod handle;
 pub(crate) mod index;

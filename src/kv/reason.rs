@@ -71,6 +71,8 @@ pub enum ErrorReason {
     UnconfirmedRepeat,
     /// The response to a batch has no room for this operation's values (503). Send the operation in another request.
     BatchFull,
+    /// A touch found no value, and changed nothing (404).
+    NoValue,
 }
 
 impl ErrorReason {

@@ -8,6 +8,8 @@ use std::time::Duration;
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
 use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::platform::env::BoxFuture;
+use crate::protocol::causality::ExpiryChange;
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{ObjectId, Wall};
 
 /// A change that the cluster computes from a key's current value.
@@ -18,6 +20,8 @@ pub enum Patch {
     Increment(i64),
     /// Changes a counter, set or map.
     Update(Box<Update>),
+    /// Changes only the expiry; see [`WriteRequest::touch`].
+    Touch,
 }
 
 impl From<Update> for Patch {
@@ -31,6 +35,7 @@ impl From<Patch> for Update {
         match patch {
             Patch::Increment(amount) => Self::new().increment(amount),
             Patch::Update(update) => *update,
+            Patch::Touch => Self::new(),
         }
     }
 }
@@ -62,14 +67,17 @@ pub struct WriteRequest {
     pub expires_at: Option<Wall>,
     /// The state that the key must be in, in a linearizable bucket. A version or absence takes precedence over a context.
     pub condition: Option<Condition>,
-    /// The change to apply instead of a put or delete. The response has the new value.
+    /// The change to apply instead of a put or delete. Except for a touch, the response has the new value.
     pub patch: Option<Patch>,
+    /// Whether a key that has a value keeps its expiry; see [`WriteRequest::keeping_ttl`].
+    pub keep_ttl: bool,
     /// The time since the first attempt, if that may have been applied; see [`WriteRequest::with_retry_age`].
     pub retry_age: Option<Duration>,
     /// Whether the key may exceed its bucket's limits, as concurrent writes can make it. Imports and restores need that.
     pub(crate) ignores_limits: bool,
     /// Whether a node must refuse the write unless the bucket is a cache.
     pub(crate) requires_cache: bool,
+    pub(crate) lookup: AttemptLookup,
 }
 
 impl WriteRequest {
@@ -96,9 +104,11 @@ impl WriteRequest {
             expires_at: None,
             condition: None,
             patch: None,
+            keep_ttl: false,
             retry_age: None,
             ignores_limits: false,
             requires_cache: false,
+            lookup: AttemptLookup::Always,
         }
     }
 
@@ -128,12 +138,12 @@ impl WriteRequest {
 
     /// Returns whether the request needs a bucket with atomic operations.
     pub(crate) const fn is_atomic(&self) -> bool {
-        self.condition.is_some() || self.patch.is_some()
+        self.condition.is_some() || self.patch.is_some() && !self.is_touch()
     }
 
     /// Returns whether the response has the key's value.
     pub(crate) const fn returns_value(&self) -> bool {
-        self.options.return_body || self.patch.is_some()
+        self.options.return_body || self.patch.is_some() && !self.is_touch()
     }
 
     /// Returns whether the request needs a bucket of counters, sets or maps.
@@ -160,6 +170,14 @@ impl WriteRequest {
         Self { retry_age: Some(age), ..self }
     }
 
+    /// Skips the read with which a node looks for another attempt of a write that has an idempotency key. A retry that
+    /// has its age is still recognised. But if the network or a proxy delivers a copy of the first attempt late, a lagging
+    /// node can apply that again, and so undo a later write. A write with a context in a default bucket never needs this.
+    #[must_use]
+    pub fn in_one_round_trip(self) -> Self {
+        Self { lookup: AttemptLookup::Never, ..self }
+    }
+
     /// Adds the time for which the request has waited to its age, if it is a retry.
     pub(crate) fn add_delay(&mut self, delay: Duration) {
         self.retry_age = self.retry_age.map(|age| age.saturating_add(delay));
@@ -170,7 +188,7 @@ impl WriteRequest {
         if self.value.is_some() && self.patch.is_some() {
             return Err(Error::refused(ErrorCode::BadParameter, "a write has either a value or a patch, not both"));
         }
-        Ok(())
+        self.check_expiry_change()
     }
 
     /// Validates the options that [`WriteOptions`] lacks. `now` reads the wall clock.
@@ -184,10 +202,12 @@ impl WriteRequest {
     }
 
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
-    /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves.
+    /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves,
+    /// and so is the lookup, which only affects speed.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        if self.is_atomic() {
-            let detail = "this Kv implementation supports neither conditions nor patches; it must implement `submit`";
+        if self.is_atomic() || self.expiry_change() != ExpiryChange::Replace {
+            let detail =
+                "this Kv implementation supports no conditions, patches or keep_ttl; it must implement `submit`";
             let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
@@ -198,6 +218,8 @@ impl WriteRequest {
             expires_at,
             condition: _,
             patch: _,
+            keep_ttl: _,
+            lookup: _,
             retry_age: _,
             ignores_limits: _,
             requires_cache: _,

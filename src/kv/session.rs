@@ -267,7 +267,7 @@ impl<K: Kv> Session<K> {
     }
 
     async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
-        let needs_context = self.keeps_contexts && !request.is_atomic();
+        let needs_context = self.keeps_contexts && !request.is_atomic() && !request.is_touch();
         let entry = self.entry(&request.id);
         let options = &mut request.options;
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::WriteTimeout).await?;

@@ -14,6 +14,8 @@ mod buckets;
 mod client;
 mod cluster;
 mod console;
+#[cfg(feature = "client")]
+mod expiry;
 mod index;
 #[cfg(feature = "client")]
 mod indexes;

@@ -19,6 +19,7 @@ mod contexts;
 mod dot_uniqueness;
 mod expiry;
 mod explore;
+mod first_attempt;
 mod fleet;
 mod gc;
 mod generations;

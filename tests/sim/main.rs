@@ -39,6 +39,7 @@ mod indexes;
 mod injected_bugs;
 mod intercept;
 mod large_cluster;
+mod late_writes;
 mod layout_bugs;
 mod layout_rules;
 mod layouts;

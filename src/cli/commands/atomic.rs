@@ -20,7 +20,7 @@ as 0. With mode=counter, the sum lacks the increments that have not reached the 
 Examples:
   quorate incr stats visits
   quorate incr stock tea -2
-  quorate incr limits ada --ttl 1m                        expire a minute from now
+  quorate incr limits ada --ttl 1m --keep-ttl             start again a minute after the first increment
   quorate incr likes post-1 -w local_quorum               with mode=counter, wait only for this region";
 
 #[derive(Args, Debug)]
@@ -33,6 +33,9 @@ pub(super) struct IncrArgs {
     /// A new time to live. Default: keep the key's expiry.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Lifetime>,
+    /// Keep the expiry of a key that has a value. The time to live then applies only to a new key.
+    #[arg(long)]
+    keep_ttl: bool,
     /// With mode=counter, replicas that must acknowledge the write. Default: the bucket's setting.
     #[arg(short, long = "consistency", value_name = "W")]
     w: Option<Level>,
@@ -51,7 +54,7 @@ pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
     let amount = parse_amount(&amount)?;
     let id = object_id(&args.object)?;
     let levels = Levels::for_write(None, args.w, None, args.sloppy);
-    let request = WriteRequest::increment(id.clone(), amount);
+    let request = WriteRequest { keep_ttl: args.keep_ttl, ..WriteRequest::increment(id.clone(), amount) };
     let answer = submit(request, args.ttl.unwrap_or_default(), levels, args.explain, &args.connection).await?;
     let Some(sum) = answer.sum() else {
         return Err(Failure::new(Exit::Unknown, "the increment was applied, but the response has no sum", ""));

@@ -42,6 +42,7 @@ mod status;
 mod token;
 mod tombstones;
 mod top;
+mod touch;
 mod transaction;
 mod watch;
 mod workers;
@@ -142,6 +143,9 @@ enum Command {
     /// Add to a counter, and print the sum.
     #[command(after_help = INCR)]
     Incr(IncrArgs),
+    /// Set or remove the expiry of a key, without sending its value.
+    #[command(after_help = touch::TOUCH)]
+    Touch(touch::TouchArgs),
     /// Change several keys of a linearizable bucket at once.
     #[command(after_help = TRANSACTION)]
     Transaction(TransactionArgs),
@@ -278,6 +282,7 @@ impl Cli {
             Command::Delete(args) => Box::pin(objects::delete(args)).await,
             Command::Patch(args) => Box::pin(patch::patch(args)).await,
             Command::Incr(args) => Box::pin(atomic::incr(args)).await,
+            Command::Touch(args) => Box::pin(touch::touch(args)).await,
             Command::Transaction(args) => Box::pin(transaction::transaction(args)).await,
             Command::Lock(args) => Box::pin(lock::lock(args)).await,
             Command::Siblings(args) => Box::pin(siblings::siblings(args)).await,

@@ -39,31 +39,35 @@ pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let bytes = value_bytes(&value)?;
     let value = Value { content_type: args.content_type.clone(), ..Value::from(bytes) };
-    write(id, Some(value), args.ttl.unwrap_or_default(), &args.write, &args.connection).await
+    let request = WriteRequest { keep_ttl: args.keep_ttl, ..WriteRequest::put(id, value) };
+    write(request, args.ttl.unwrap_or_default(), &args.write, &args.connection).await
 }
 
 pub(super) async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if args.prefix.is_some() || args.start.is_some() || args.end.is_some() {
         return delete_range(&args).await;
     }
-    write(object_id(&args.object)?, None, Lifetime::UNSPECIFIED, &args.write, &args.connection).await
+    write(WriteRequest::delete(object_id(&args.object)?), Lifetime::UNSPECIFIED, &args.write, &args.connection).await
 }
 
 async fn write(
-    id: ObjectId,
-    value: Option<Value>,
+    request: WriteRequest,
     ttl: Lifetime,
     args: &WriteArgs,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
     if let Some(condition) = args.condition() {
-        let request = WriteRequest { value, ..WriteRequest::delete(id) }.with_condition(condition);
-        return write_if(request, ttl, args, connection).await;
+        return write_if(request.with_condition(condition), ttl, args, connection).await;
     }
+
+    let id = request.id.clone();
     let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
     let client = levels.apply_to(&client(connection, |_| {})?);
-    let (verb, effect) = if value.is_some() { ("put", Effect::Stores) } else { ("delete", Effect::Removes) };
+    let (verb, effect) = if request.is_delete() { ("delete", Effect::Removes) } else { ("put", Effect::Stores) };
+    // Like a removal, a put that misses the current expiry has a wrong result.
+    let effect = if request.keep_ttl { Effect::Removes } else { effect };
     let mut overwrites = false;
+    let mut floor = None;
     let context = match (&args.context, args.blind) {
         (Some(context), _) => Some(ContextToken(context.clone())),
         (None, true) => None,
@@ -74,14 +78,16 @@ async fn write(
             if seen.siblings.len() > 1 {
                 return Err(siblings_failure(&id, &seen, verb));
             }
-            if value.is_none() && seen.siblings.is_empty() {
+            if request.is_delete() && seen.siblings.is_empty() {
                 return Err(not_found(&id));
             }
+            floor = request.keep_ttl.then_some(seen.floor);
             Some(seen.context)
         }
     };
-    let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
-    let answer = send_write(&client, &id, value, options, overwrites).await?;
+    let options =
+        WriteOptions { context, floor, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
+    let answer = send_write(&client, request.with_options(options), overwrites).await?;
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
@@ -89,22 +95,15 @@ async fn write(
 }
 
 /// Writes a value, or deletes the key. With `overwrites`, sends the context only if the bucket demands it.
-pub(super) async fn send_write(
-    client: &Client,
-    id: &ObjectId,
-    value: Option<Value>,
-    options: WriteOptions,
-    overwrites: bool,
-) -> Result<WriteAnswer, Failure> {
-    let send = async |context| {
-        let options = WriteOptions { context, ..options.clone() };
-        match value.clone() {
-            Some(value) => client.put(id.clone(), value, options).await,
-            None => client.delete(id.clone(), options).await,
-        }
-    };
-    let answer = match send(options.context.clone().filter(|_| !overwrites)).await {
-        Err(error) if overwrites && error.code == ErrorCode::ContextRequired => send(options.context.clone()).await,
+async fn send_write(client: &Client, request: WriteRequest, overwrites: bool) -> Result<WriteAnswer, Failure> {
+    let mut first = request.clone();
+    if overwrites {
+        first.options.context = None;
+    }
+
+    let id = &request.id.clone();
+    let answer = match client.submit(first).await {
+        Err(error) if overwrites && error.code == ErrorCode::ContextRequired => client.submit(request).await,
         answer => answer,
     };
     answer.map_err(|error| write_failure(id, &error))

@@ -1,7 +1,6 @@
 //! `quorate patch`: updates a counter, set or map.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -14,8 +13,6 @@ use crate::cli::support::connect::client;
 use crate::cli::support::levels::{Effect, Levels};
 use crate::cli::support::object_io::{object_id, show_explain, value_bytes};
 use crate::cli::support::output::{Exit, Failure, json, print};
-use crate::client::Client;
-use crate::kv::context_read::ContextRead;
 use crate::kv::{ContextToken, ErrorCode, Kv, Lifetime, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::parse::excerpt;
@@ -25,14 +22,13 @@ use crate::protocol::types::{self, ObjectId};
 pub(super) const PATCH: &str = "\
 The bucket must have mode=counter, set or map. The parts apply together, in this order: --clear, --remove, --add or
 --set, --increment. A remove covers what a read at level W sees, and a concurrent update survives it. Any update
-but a remove creates an absent key, even one with only --ttl.
+but a remove creates an absent key, even one with only --ttl; `quorate touch` does not.
 
 Examples:
   quorate patch likes post-1 --increment 2
   quorate patch carts ada --add tea --add milk --remove rum
   quorate patch users ada --set city=London --increment logins=1
   quorate patch users ada --set-json tags='[\"admin\"]' -w local_quorum
-  quorate patch carts ada --ttl 1h                        change only the expiry
   quorate patch carts ada '{\"add\": [\"tea\"]}'              the body of an HTTP PATCH";
 
 #[derive(Args, Debug)]
@@ -46,6 +42,9 @@ pub(super) struct PatchArgs {
     /// A new time to live. Default: keep the key's expiry.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Lifetime>,
+    /// Keep the expiry of a key that has a value. The time to live then applies only to a new key.
+    #[arg(long)]
+    keep_ttl: bool,
     /// Replicas that must acknowledge the write: a number, one, quorum, all. Default: the bucket's setting.
     #[arg(short, long = "consistency", value_name = "W")]
     w: Option<Level>,
@@ -164,12 +163,12 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
     options.context = args.context.clone().map(ContextToken);
     options.ttl = args.ttl.unwrap_or_default();
     options.explain = args.explain;
-    if effect == Effect::Removes && options.context.is_none() && needs_read(&client, &id, args.w, timeout).await? {
+    if effect == Effect::Removes && options.context.is_none() && levels.needs_read_at_r(&client, &id, timeout).await? {
         options.floor = Some(read().await?.floor);
     }
 
-    let send =
-        async |options| client.submit(WriteRequest::update(id.clone(), update.clone()).with_options(options)).await;
+    let request = WriteRequest { keep_ttl: args.keep_ttl, ..WriteRequest::update(id.clone(), update) };
+    let send = async |options| client.submit(request.clone().with_options(options)).await;
     let answer = match send(options.clone()).await {
         Err(error) if error.code == ErrorCode::ContextRequired => {
             send(WriteOptions { context: Some(read().await?.context), ..options }).await
@@ -181,16 +180,6 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
         show_explain(&client, &id, explain).await;
     }
     show_value(&id, &answer, args.connection.output)
-}
-
-/// Returns whether the bucket's read level can see entries that a removal at the write's level would miss.
-async fn needs_read(client: &Client, id: &ObjectId, w: Option<Level>, timeout: Duration) -> Result<bool, Failure> {
-    match client.bucket_defaults(id.bucket.clone(), timeout).await {
-        Ok(defaults) => Ok(ContextRead::new(defaults.r, w.unwrap_or(defaults.w)).r.is_some()),
-        // A client that may only write has no read to agree with.
-        Err(error) if error.code == ErrorCode::Unauthorized => Ok(false),
-        Err(error) => Err(Failure::from_read_error(&error)),
-    }
 }
 
 fn show_value(id: &ObjectId, answer: &WriteAnswer, output: Option<Format>) -> Result<(), Failure> {

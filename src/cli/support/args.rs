@@ -203,6 +203,9 @@ pub(crate) struct PutArgs {
     /// Time to live: 60 (seconds), 500ms, 1h30m, 7d, never. Default: the bucket's TTL.
     #[arg(long, value_name = "TIME")]
     pub(crate) ttl: Option<Lifetime>,
+    /// Keep the expiry of a key that has a value. The time to live then applies only to a new key.
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]

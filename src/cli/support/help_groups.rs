@@ -15,6 +15,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "delete",
             "patch",
             "incr",
+            "touch",
             "transaction",
             "lock",
             "keys",

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
 use crate::kv::cache::{CacheKv as _, CacheRead};
-use crate::kv::context_read::{implies, lacks_replicas, readable};
-use crate::kv::{Kv as _, ReadOptions, WriteOptions};
+use crate::kv::context_read::{ContextRead, implies, lacks_replicas, readable};
+use crate::kv::{ErrorCode, Kv as _, ReadOptions, WriteOptions};
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
@@ -65,6 +65,21 @@ impl Levels {
     pub(crate) fn write_options(self, timeout: Duration) -> WriteOptions {
         let default = WriteOptions::default();
         WriteOptions { w: self.w.unwrap_or(default.w), sloppy: self.sloppy, timeout, ..default }
+    }
+
+    /// Returns whether the bucket's read level can see versions that a write at its own level would miss.
+    pub(crate) async fn needs_read_at_r(
+        self,
+        client: &Client,
+        id: &ObjectId,
+        timeout: Duration,
+    ) -> Result<bool, Failure> {
+        match client.bucket_defaults(id.bucket.clone(), timeout).await {
+            Ok(defaults) => Ok(ContextRead::new(defaults.r, self.w.unwrap_or(defaults.w)).r.is_some()),
+            // A client that may only write has no read to agree with.
+            Err(error) if error.code == ErrorCode::Unauthorized => Ok(false),
+            Err(error) => Err(Failure::from_read_error(&error)),
+        }
     }
 
     /// Reads the versions that a write will replace: those that the read level sees, and those that the write level sees.

@@ -28,7 +28,7 @@ pub enum Condition {
 /// The expiry that a write gives to a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Expiry {
-    /// The expiry of the replaced value. A new key gets the bucket's default.
+    /// The expiry of the replaced value. A new key gets [`Operation::default_ttl`].
     Keep,
     Never,
     After(Duration),
@@ -45,6 +45,8 @@ pub(crate) enum Action {
     Delete,
     /// Adds to a decimal value, starting from 0, and outputs the sum.
     Increment(i64, Expiry),
+    /// Changes only the expiry. Without a value, it fails like a condition.
+    Touch(Expiry),
     /// Runs Redis commands, and outputs their encoded replies.
     Redis(Program),
     /// Takes part in a transaction.
@@ -70,7 +72,7 @@ pub(crate) struct Operation {
     pub(crate) first_attempt: Option<FirstAttempt>,
     /// Maximum size of the resulting value in bytes.
     pub(crate) max_value: u64,
-    /// The bucket's default time to live.
+    /// The time to live of a new key whose write names none: usually the bucket's.
     pub(crate) default_ttl: Option<Duration>,
 }
 
@@ -183,6 +185,10 @@ impl Operation {
                 let sum = Bytes::from(before.checked_add(*amount).ok_or(Rejection::Overflow)?.to_string());
                 let counter = || Entry { content_type: Some("text/plain".to_owned()), ..Entry::default() };
                 (written(Entry { value: sum.clone(), ..current.cloned().unwrap_or_else(counter) }, *expiry), sum)
+            }
+            Action::Touch(expiry) => {
+                let entry = current.ok_or(Rejection::ConditionFailed)?;
+                return Ok((written(entry.clone(), *expiry), Bytes::new()));
             }
             // A program checks the size itself, because it may shrink a value that is already too large.
             Action::Redis(program) => return program.run(current, version, self.context(now, pages)),

@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, WritePlan};
+use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, WriteExtras, WritePlan};
 use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
 use super::state::{Coordinator, time_left};
 use super::withdrawal::is_withdrawn;
@@ -23,15 +23,19 @@ use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
+use crate::platform::transport::messages::extended_write::ExtendedWrite;
 use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
     self, ForwardedRead, ForwardedWrite, RefusalCode, Reply, ReplyBody, RequestBody, Superseding,
 };
-use crate::protocol::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
+use crate::protocol::causality::{
+    ExpiryChange, Supersedes, decode_object, decode_vector, digest_of_record, encode_vector,
+};
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::ring::Release;
+use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
 use crate::protocol::types::{Digest, Mono, StoreId, Wall};
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
@@ -229,27 +233,39 @@ impl Coordinator {
     }
 
     async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
-        let mut budget = time_left(write.deadline, self.inner.env.clock.now());
+        let budget = || time_left(write.deadline, self.inner.env.clock.now());
         let peers = self.inner.peers.traced(located.trace);
         let message = forwarded_write_message(located, write);
-        if let Some(FirstAttempt(Wall(first_attempt_ms))) = write.first_attempt {
-            let expires_at_ms = write.payload.expires_at.map(|at| at.0);
+        let WriteExtras { first_attempt, lookup, expiry } = write.extras;
+        let expires_at_ms = write.payload.expires_at.map(|at| at.0);
+        let first_attempt_ms = first_attempt.map(|FirstAttempt(at)| at.0);
+
+        let uses_expiry = expiry != ExpiryChange::Replace;
+        let release = || self.inner.layout_manager.releases().of(located.snapshot.newest(), host);
+        // An older owner makes the lookup in any case.
+        if uses_expiry || lookup != AttemptLookup::Always && release() >= Some(Release::MERGED_ATTEMPTS) {
+            let lookup = lookup.into();
+            let expiry = expiry.into();
+            let extended = ExtendedWrite { write: message, expires_at_ms, first_attempt_ms, lookup, expiry };
+            return reply_or_refusal(peers.send(host, &extended, budget()).await, "touch or keep_ttl");
+        }
+
+        if let Some(first_attempt_ms) = first_attempt_ms {
             let retried = RetriedWrite { write: message.clone(), expires_at_ms, first_attempt_ms };
-            match peers.send(host, &retried, budget).await {
-                Ok(reply) => return Ok(reply),
-                Err(ExtensionError::Call(failed)) => return Err(failed),
-                Err(ExtensionError::Refused(why)) => return Ok(Reply::refused(RefusalCode::Unknown, why)),
+            match peers.send(host, &retried, budget()).await {
                 // An older release also ignores the age when a client sends it the retry directly.
-                Err(ExtensionError::Unsupported) => budget = time_left(write.deadline, self.inner.env.clock.now()),
+                Err(ExtensionError::Unsupported) => {}
+                sent => return reply_or_refusal(sent, "Quorate-Retry-Age"),
             }
         }
-        let Some(Wall(expires_at_ms)) = write.payload.expires_at else {
-            return peers.call(host, RequestBody::HandedWrite(message), located.version(), budget).await;
+
+        let Some(expires_at_ms) = expires_at_ms else {
+            return peers.call(host, RequestBody::HandedWrite(message), located.version(), budget()).await;
         };
-        peers.send(host, &ExpiringWrite { write: message, expires_at_ms }, budget).await.or_else(|error| match error {
-            ExtensionError::Call(failed) => Err(failed),
-            refused => Ok(Reply::refused(RefusalCode::Unknown, format!("cannot write with expires_at: {refused}"))),
-        })
+        reply_or_refusal(
+            peers.send(host, &ExpiringWrite { write: message, expires_at_ms }, budget()).await,
+            "expires_at",
+        )
     }
 
     pub(crate) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
@@ -290,6 +306,18 @@ impl Coordinator {
             _ => ErrorCode::ReplicasFailed,
         };
         self.with_retry_after(Error::refused(code, format!("{}: {}", located.name(host), refused.detail)))
+    }
+}
+
+/// Converts the result of forwarding a write whose `option` needs an extension message.
+fn reply_or_refusal(sent: Result<Reply, ExtensionError>, option: &str) -> Result<Reply, CallError> {
+    match sent {
+        Ok(reply) => Ok(reply),
+        Err(ExtensionError::Call(failed)) => Err(failed),
+        Err(ExtensionError::Refused(why)) => Ok(Reply::refused(RefusalCode::Unknown, why)),
+        Err(unsupported) => {
+            Ok(Reply::refused(RefusalCode::Unknown, format!("cannot write with {option}: {unsupported}")))
+        }
     }
 }
 

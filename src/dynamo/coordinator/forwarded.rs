@@ -8,13 +8,14 @@ use bytes::Bytes;
 use super::validation::{malformed, refusal_reply, replica_error_reply};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{QuorumWrite, SessionFloor, WritePlan};
+use crate::dynamo::coordinator::operation::{QuorumWrite, SessionFloor, WriteExtras, WritePlan};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
+use crate::platform::transport::messages::extended_write::ExtendedWrite;
 use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
     Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
@@ -27,11 +28,18 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{StoreId, Trace, TraceId, Wall};
 
-/// The options of a forwarded write that only extension messages have.
+/// The parts of a forwarded write that only extension messages have.
 #[derive(Clone, Copy, Default)]
-pub(in crate::dynamo) struct WriteExtras {
+pub(in crate::dynamo) struct Extended {
     expires_at: Option<Wall>,
-    first_attempt: Option<FirstAttempt>,
+    extras: WriteExtras,
+}
+
+impl Extended {
+    fn of(expires_at_ms: Option<u64>, first_attempt_ms: Option<u64>) -> Self {
+        let first_attempt = first_attempt_ms.map(|at| FirstAttempt(Wall(at)));
+        Self { expires_at: expires_at_ms.map(Wall), extras: WriteExtras { first_attempt, ..WriteExtras::default() } }
+    }
 }
 
 const CHANGED_REGION: &str = "the coordinator has moved to another region";
@@ -133,33 +141,37 @@ impl Coordinator {
         }
     }
 
-    /// Registers the handlers for forwarded writes that have a fixed expiry time, or are retries.
+    /// Registers the handlers for forwarded writes that need an extension message.
     pub(crate) fn serve_extended_writes(&self) {
         self.inner.peers.register(self.clone(), |this, caller, message: ExpiringWrite| {
-            let extras = WriteExtras { expires_at: Some(Wall(message.expires_at_ms)), first_attempt: None };
-            Self::serve_extended_write(this, caller, message.write, extras)
+            Self::serve_extended_write(this, caller, message.write, Extended::of(Some(message.expires_at_ms), None))
         });
         self.inner.peers.register(self.clone(), |this, caller, message: RetriedWrite| {
-            let first_attempt = Some(FirstAttempt(Wall(message.first_attempt_ms)));
-            let extras = WriteExtras { expires_at: message.expires_at_ms.map(Wall), first_attempt };
-            Self::serve_extended_write(this, caller, message.write, extras)
+            let extended = Extended::of(message.expires_at_ms, Some(message.first_attempt_ms));
+            Self::serve_extended_write(this, caller, message.write, extended)
+        });
+        self.inner.peers.register(self.clone(), |this, caller, message: ExtendedWrite| {
+            let mut extended = Extended::of(message.expires_at_ms, message.first_attempt_ms);
+            extended.extras.lookup = message.lookup();
+            extended.extras.expiry = message.expiry();
+            Self::serve_extended_write(this, caller, message.write, extended)
         });
     }
 
-    async fn serve_extended_write(self, caller: Caller, write: ForwardedWrite, extras: WriteExtras) -> Reply {
+    async fn serve_extended_write(self, caller: Caller, write: ForwardedWrite, extended: Extended) -> Reply {
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         if let Err(refused) = self.check_sender(&caller.hello) {
             return refusal_reply(refused);
         }
         let sender = Sender { store: caller.hello.store, layout: caller.newest_layout };
-        self.serve_forwarded_write(sender, write, extras, caller.budget, caller.trace).await
+        self.serve_forwarded_write(sender, write, extended, caller.budget, caller.trace).await
     }
 
     pub(in crate::dynamo) async fn serve_forwarded_write(
         &self,
         sender: Sender,
         write: ForwardedWrite,
-        WriteExtras { expires_at, first_attempt }: WriteExtras,
+        Extended { expires_at, mut extras }: Extended,
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Reply {
@@ -238,11 +250,9 @@ impl Coordinator {
             Ok(admitted) => admitted,
             Err(error) => return client_error_reply(&error),
         };
-        let delayed_since = if first_attempt.is_none() { self.delayed_since(&plan) } else { None };
-        let write = QuorumWrite {
-            fallback_for,
-            ..QuorumWrite::new(plan, first_attempt.or(delayed_since), began, began + budget)
-        };
+        let delayed_since = if extras.first_attempt.is_none() { self.delayed_since(&plan) } else { None };
+        extras.first_attempt = extras.first_attempt.or(delayed_since);
+        let write = QuorumWrite { fallback_for, ..QuorumWrite::new(plan, extras, began, began + budget) };
         match self.coordinate_write(located, write, (admitted, guard)).await {
             Ok(_) if sender.has_lost_coordinator(self, w) => {
                 let detail = format!("{CHANGED_REGION}; the write may still have been applied");

@@ -50,6 +50,7 @@ pub(crate) mod withdrawal;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};
+pub(crate) use operation::WriteExtras;
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub(crate) use state::time_left;
 pub use state::{Coordinator, CoordinatorLimits};

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::{Counted, RepairMode};
-use crate::protocol::causality::{Dot, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector};
+use crate::protocol::causality::{
+    Dot, ExpiryChange, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector,
+};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Explain, Level, Requirement};
-use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
 use crate::protocol::types::{Digest, Mono, StoreId, TraceId, Wall};
 
 /// The versions of an object that a client session has already seen.
@@ -115,12 +117,20 @@ impl WritePlan {
     }
 }
 
+/// The options of a write that [`WritePlan`], a released type, cannot gain.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteExtras {
+    /// Set if the write has an idempotency key, and another attempt may have been applied.
+    pub(crate) first_attempt: Option<FirstAttempt>,
+    pub(crate) lookup: AttemptLookup,
+    pub(crate) expiry: ExpiryChange,
+}
+
 /// A client's write on its way to a quorum.
 #[derive(Clone, Debug)]
 pub(super) struct QuorumWrite {
     pub(super) plan: WritePlan,
-    /// Set if the write has an idempotency key, and another attempt may have been applied.
-    pub(super) first_attempt: Option<FirstAttempt>,
+    pub(super) extras: WriteExtras,
     pub(super) began: Mono,
     pub(super) deadline: Mono,
     /// The owner for which this node acts as fallback, if any.
@@ -131,8 +141,8 @@ pub(super) struct QuorumWrite {
 
 impl QuorumWrite {
     /// Creates the first round of a write at an owner.
-    pub(super) const fn new(plan: WritePlan, first_attempt: Option<FirstAttempt>, began: Mono, deadline: Mono) -> Self {
-        Self { plan, first_attempt, began, deadline, fallback_for: None, replaces: None }
+    pub(super) const fn new(plan: WritePlan, extras: WriteExtras, began: Mono, deadline: Mono) -> Self {
+        Self { plan, extras, began, deadline, fallback_for: None, replaces: None }
     }
 }
 

@@ -60,8 +60,8 @@ pub(crate) use recovery::recent::MAX_RECENT_AGE;
 pub use recovery::restored::{clear_meta, copied_from, restore};
 pub(crate) use recovery::stranded::StrandedKeys;
 pub(crate) use requests::claim::Claim;
-pub(crate) use requests::client_write::LocalWrite;
 pub use requests::client_write::{ClientWriteRequest, VersionedWrite};
+pub(crate) use requests::client_write::{LocalWrite, WriteChecks};
 pub(crate) use requests::conflict_log::{ConflictLog, Predecessors};
 pub(crate) use requests::list::RangeQuery;
 pub use requests::list::{Listing, LocalListEntry, LocalListQuery};
@@ -393,7 +393,7 @@ impl Replica {
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
-        self.queue_write(LocalWrite { request, replaces: None, first_attempt: None })
+        self.queue_write(LocalWrite { request, replaces: None, checks: WriteChecks::default() })
     }
 
     /// Queues a client's write at the shard of its partition.

@@ -130,7 +130,7 @@ impl DataService {
             }
             Some(RequestBody::HandedWrite(write)) => {
                 self.coordinator
-                    .serve_forwarded_write(sender, write, forwarded::WriteExtras::default(), budget, trace)
+                    .serve_forwarded_write(sender, write, forwarded::Extended::default(), budget, trace)
                     .await
             }
             _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),

@@ -116,7 +116,7 @@ impl Extension for ForwardedOperation {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WireOperation {
-    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5, 6, 7")]
     action: Option<WireAction>,
     /// Absent for [`Expiry::Keep`].
     #[prost(oneof = "WireExpiry", tags = "16, 17, 18")]
@@ -150,6 +150,8 @@ enum WireAction {
     Redis(WireProgram),
     #[prost(message, tag = "6")]
     Step(WireStep),
+    #[prost(message, tag = "7")]
+    Touch(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -241,6 +243,7 @@ impl From<Operation> for WireOperation {
             Action::Put(entry, expiry) => (WireAction::Put(entry.into()), expiry),
             Action::Delete => (WireAction::Delete(()), Expiry::Keep),
             Action::Increment(amount, expiry) => (WireAction::Increment(amount), expiry),
+            Action::Touch(expiry) => (WireAction::Touch(()), expiry),
             Action::Redis(program) => (WireAction::Redis(program.into()), Expiry::Keep),
             Action::Step(step) => (WireAction::Step((*step).into()), Expiry::Keep),
         };
@@ -280,6 +283,7 @@ impl WireOperation {
                 WireAction::Put(entry) => Action::Put(entry.into(), expiry),
                 WireAction::Delete(()) => Action::Delete,
                 WireAction::Increment(amount) => Action::Increment(amount, expiry),
+                WireAction::Touch(()) => Action::Touch(expiry),
                 WireAction::Redis(program) => Action::Redis(program.into()),
                 WireAction::Step(step) => step.parse()?.into(),
             },

@@ -115,7 +115,7 @@ impl<C: Codec> BucketHandle<C> {
 
 impl<C> BucketHandle<C> {
     /// Adds `amount` to the key's decimal value, starting from 0, and returns the sum. The key keeps its expiry unless
-    /// the handle has a [`ttl`](Self::ttl). A client retries after a lost response. If the key is too busy to remember
+    /// the handle has a [`ttl`](Self::ttl) and does not [keep it](Self::keep_ttl). A client retries after a lost response. If the key is too busy to remember
     /// the first attempt, the increment fails with an unknown outcome.
     pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
         let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
@@ -139,7 +139,7 @@ impl<C> BucketHandle<C> {
         if request.is_delete() {
             request.options.ttl = Lifetime::UNSPECIFIED;
         }
-        self.kv.submit(request).await.map_err(|error| match (error.code, error.outcome) {
+        self.kv.submit(self.overrides.apply_to(request)).await.map_err(|error| match (error.code, error.outcome) {
             // With an unknown outcome, the condition may have failed because an earlier attempt was applied.
             (ErrorCode::PreconditionFailed, Outcome::NotApplied) => {
                 HandleError::ConditionFailed { key: key.into(), current: error.current_version() }

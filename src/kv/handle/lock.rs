@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-use super::{BucketHandle, HandleError};
+use super::{BucketHandle, HandleError, Overrides};
 use crate::kv::cache::is_outage;
 use crate::kv::{Condition, Error, ErrorCode, ErrorReason, Outcome, Version};
 use crate::platform::env::{Clock, Env};
@@ -215,7 +215,12 @@ impl Lock {
         }
         // The holder's clock may also run slower than those of the nodes.
         let lease_duration = ttl - drift - ttl / 100;
-        Ok(Self { bucket: bucket.with(bucket.overrides).ttl(ttl), key: key.into(), lease_duration, env: bucket.env() })
+        Ok(Self {
+            bucket: bucket.with(Overrides { keep_ttl: false, ..bucket.overrides }).ttl(ttl),
+            key: key.into(),
+            lease_duration,
+            env: bucket.env(),
+        })
     }
 
     async fn back_off(&self, attempts: &mut u32) {

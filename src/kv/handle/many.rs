@@ -129,8 +129,10 @@ impl<C> BucketHandle<C> {
 
     /// Returns the results of the puts that a batch could carry.
     async fn write_batch(&self, puts: &Puts) -> Vec<Option<BatchResult>> {
-        // Only a single write can require that its bucket is still a cache.
-        if puts.keys.len() < 2 || self.batches.is_none() || self.cache_state.expected.is_set() {
+        // An `Operation` cannot have these options, nor require that its bucket is still a cache.
+        let needs_single_writes =
+            self.cache_state.expected.is_set() || self.overrides.keep_ttl || self.overrides.one_round_trip;
+        if puts.keys.len() < 2 || self.batches.is_none() || needs_single_writes {
             return Vec::new();
         }
         let Ok(defaults) = self.write_defaults().await else { return Vec::new() };

@@ -105,7 +105,7 @@ impl<C: Codec> BucketHandle<C> {
             let reads = self.overrides.context_read(defaults);
             Box::pin(self.read_before_write(&id, reads, &mut options, defaults)).await?;
         }
-        let request = WriteRequest::update(id, update).with_options(options);
+        let request = self.overrides.apply_to(WriteRequest::update(id, update).with_options(options));
         let value = self.kv.submit(request).await?.siblings.into_iter().flatten().find_map(|sibling| sibling.value);
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to a patch has no value");
         Self::decode(key, value.ok_or_else(missing)?.bytes)

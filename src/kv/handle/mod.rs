@@ -3,6 +3,7 @@
 mod atomic;
 mod codec;
 mod error;
+mod expiry;
 mod index;
 mod load;
 mod lock;
@@ -250,6 +251,13 @@ impl<C> BucketHandle<C> {
         self.with(Overrides { ttl: Lifetime::For(ttl), ..self.overrides })
     }
 
+    /// Returns a handle whose writes through a remote client take one round trip in every kind of bucket; see
+    /// [`WriteRequest::in_one_round_trip`] for the risk.
+    #[must_use]
+    pub fn one_round_trip(&self) -> Self {
+        self.with(Overrides { one_round_trip: true, ..self.overrides })
+    }
+
     /// Returns a handle that allows `timeout` for each request, instead of one second. It also limits the wait for
     /// another caller's lease in [`get_or_load`](Self::get_or_load), which is otherwise a minute.
     #[must_use]
@@ -335,7 +343,8 @@ impl<C> BucketHandle<C> {
     }
 
     /// Sends a write without a condition. A node refuses it if the handle's cache is gone, which restores the cache.
-    fn put_or_delete(&self, mut request: WriteRequest) -> impl Future<Output = Result<(), Error>> {
+    fn put_or_delete(&self, request: WriteRequest) -> impl Future<Output = Result<(), Error>> {
+        let mut request = self.overrides.apply_to(request);
         request.requires_cache = self.cache_state.expected.is_set();
         // Requests stay out of the future, which every caller's own future contains.
         let retry = request.requires_cache.then(|| Box::new(request.clone()));
@@ -377,10 +386,13 @@ impl<C> BucketHandle<C> {
             }
         }
 
-        let request = match value {
+        let mut request = match value {
             Some(value) => WriteRequest::put(id, value).with_options(write),
             None => WriteRequest::delete(id).with_options(WriteOptions { ttl: Lifetime::default(), ..write }),
         };
+        if self.overrides.keep_ttl && !request.is_delete() {
+            Box::pin(self.read_current_expiry(&mut request, defaults)).await?;
+        }
         self.put_or_delete(request).await
     }
 

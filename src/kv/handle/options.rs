@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 
 use crate::kv::context_read::ContextRead;
-use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions};
+use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use crate::platform::env::{Clock, SystemClock};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Mono};
@@ -21,6 +21,8 @@ pub(super) struct Overrides {
     pub(super) w: Option<Level>,
     pub(super) timeout: Option<Duration>,
     pub(super) ttl: Lifetime,
+    pub(super) keep_ttl: bool,
+    pub(super) one_round_trip: bool,
 }
 
 impl Overrides {
@@ -43,6 +45,13 @@ impl Overrides {
     pub(super) fn write(&self, defaults: BucketDefaults) -> WriteOptions {
         let w = self.w.unwrap_or(defaults.w);
         WriteOptions { w, sloppy: defaults.sloppy, timeout: self.timeout(), ttl: self.ttl, ..WriteOptions::default() }
+    }
+
+    /// Adds the options that [`WriteOptions`] lacks.
+    pub(super) fn apply_to(&self, mut request: WriteRequest) -> WriteRequest {
+        let can_keep_ttl = !request.is_delete() && !request.is_touch() && request.expires_at.is_none();
+        request.keep_ttl = self.keep_ttl && can_keep_ttl;
+        if self.one_round_trip { request.in_one_round_trip() } else { request }
     }
 }
 

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use super::{BucketHandle, Codec, HandleError, is_single_replica, readable};
 use crate::kv::index::no_indexes_error;
 use crate::kv::range_delete::RangeDelete;
-use crate::kv::{BucketDefaults, ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions};
+use crate::kv::{
+    BucketDefaults, ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions, WriteRequest,
+};
 use crate::protocol::types::{IndexQuery, Key, ListRange, ObjectId};
 
 /// Number of keys per request, unless the limit is lower.
@@ -121,7 +123,8 @@ impl<C: Codec> BucketHandle<C> {
         };
         let options = WriteOptions { context: Some(context), ..self.overrides.write(self.write_defaults().await?) };
         let id = ObjectId::new(self.bucket.clone(), entry.key.clone());
-        self.kv.put(id, C::encode(value).map_err(HandleError::Encode)?, options).await?;
+        let request = WriteRequest::put(id, C::encode(value).map_err(HandleError::Encode)?).with_options(options);
+        self.kv.submit(self.overrides.apply_to(request)).await?;
         Ok(())
     }
 }

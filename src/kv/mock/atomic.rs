@@ -64,7 +64,7 @@ impl MockKv {
                 object.context(),
             ))),
             ttl: if applied.exists && applied.expires_at.is_none() { Lifetime::Forever } else { Lifetime::UNSPECIFIED },
-            return_body: request.options.return_body || request.patch.is_some(),
+            return_body: request.returns_value(),
             ..request.options.clone()
         };
         let value =

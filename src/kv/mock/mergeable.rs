@@ -36,6 +36,9 @@ impl MockKv {
         let writer =
             Writer { actor: ACTOR, stamp: state.clock.next(now), now, idempotency_window, first_attempt: None };
         let local = state.objects.get(id).cloned().unwrap_or_default();
+        if request.is_touch() && !local.is_live(now) {
+            return Err(Error::no_value());
+        }
         let (object, replayed) = match command.apply(&local, &write, writer)? {
             Applied::Written(minted) => (minted.object, false),
             Applied::Replayed(_) => (local, true),

@@ -19,10 +19,17 @@ pub(crate) struct ExtraFields {
     pub(crate) if_none_match: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ignore_limits: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) keep_ttl: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) touch: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) one_round_trip: Option<bool>,
 }
 
 impl ExtraFields {
-    pub(crate) const NAMES: [&str; 4] = ["expires_at", "if_match", "if_none_match", "ignore_limits"];
+    pub(crate) const NAMES: [&str; 7] =
+        ["expires_at", "if_match", "if_none_match", "ignore_limits", "keep_ttl", "touch", "one_round_trip"];
 }
 
 /// The fields of a patch, which are those of an [`Update`].
@@ -45,7 +52,8 @@ impl ItemDocument {
     /// Encodes an operation like [`OperationDocument::of`].
     pub(crate) fn of(item: crate::kv::batch::BatchItem) -> Result<Self, crate::kv::Error> {
         use crate::kv::batch::{BatchItem, Operation};
-        use crate::kv::{Condition, WriteRequest};
+        use crate::kv::{Condition, Patch, WriteRequest};
+        use crate::protocol::types::retry::AttemptLookup;
 
         let WriteRequest {
             id,
@@ -57,6 +65,8 @@ impl ItemDocument {
             retry_age: _,
             ignores_limits,
             requires_cache: _,
+            keep_ttl,
+            lookup,
         } = match item {
             BatchItem::Read(id, options) => {
                 let document = OperationDocument::of(Operation::Get(id, options))?;
@@ -70,6 +80,9 @@ impl ItemDocument {
         })?;
         let mut extra = ExtraFields { expires_at: expires_at.map(super::date::rfc3339), ..ExtraFields::default() };
         extra.ignore_limits = ignores_limits.then_some(true);
+        extra.keep_ttl = keep_ttl.then_some(true);
+        extra.touch = (patch == Some(Patch::Touch)).then_some(true);
+        extra.one_round_trip = (lookup == AttemptLookup::Never).then_some(true);
         match condition {
             None => {}
             Some(Condition::Absent) => extra.if_none_match = Some("*".to_owned()),
@@ -90,6 +103,9 @@ pub(super) fn describe_operation(schema: &mut schemars::Schema) {
         json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."}),
         json!({"enum": ["*", null], "description": "Write only if the key has no value."}),
         json!({"type": ["boolean", "null"]}),
+        json!({"type": ["boolean", "null"], "description": "Keep the expiry of a key that has a value."}),
+        json!({"type": ["boolean", "null"], "description": "In a patch, change only the expiry."}),
+        json!({"type": ["boolean", "null"], "description": "As the parameter `one_round_trip`."}),
     ];
     if let Some(properties) = schema.get_mut("properties") {
         ExtraFields::NAMES.into_iter().zip(descriptions).for_each(|(name, field)| properties[name] = field);

@@ -40,6 +40,8 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// `Quorate-Retry-Age`: on a retry, the milliseconds since the first attempt.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
+/// The header with which a client says that it has just made up the request's idempotency keys, and its only value.
+pub(crate) const ATTEMPT: (&str, &str) = ("quorate-attempt", "first");
 /// `Quorate-Tombstones`: `repair` asks a listing for read repair. Older nodes would refuse a query parameter.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const TOMBSTONES: &str = "quorate-tombstones";

@@ -14,6 +14,6 @@ mod lease;
 pub(super) mod locks;
 pub(super) mod names;
 mod purge;
-mod releases;
+pub(super) mod releases;
 pub(super) mod stranded;
 pub(super) mod survey;

@@ -1,11 +1,11 @@
-//! Checks that every member runs a release that knows a setting.
+//! Checks that every member runs a release that knows a setting or a request.
 
 use std::time::Duration;
 
 use crate::kv::admin::BucketSpec;
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
-use crate::protocol::ring::{Layout, Release};
+use crate::protocol::ring::{Layout, Member, Release};
 use crate::protocol::types::Bucket;
 
 /// Linearizable, counter, set and map buckets, and change feeds.
@@ -72,9 +72,23 @@ pub(super) fn check_members_support(
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
         };
         if release < first {
-            let detail = format!("{name} runs a release without {setting}; upgrade every member first");
-            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+            return Err(older_release_error(member, setting));
         }
     }
     Ok(())
+}
+
+/// Checks that no member has reported a release before `first`. A request cannot wait for a member that is down, so one
+/// that has never reported to this node passes.
+pub(in crate::node) fn check_no_member_is_older(node: &NodeState, request: &str, first: Release) -> Result<(), Error> {
+    let Some(layout) = node.layout_manager.newest() else { return Ok(()) };
+    let releases = node.layout_manager.releases();
+    let is_older =
+        |member: &&Member| releases.has_reported(member.store) && releases.of(&layout, member.store) < Some(first);
+    layout.members().iter().find(is_older).map_or(Ok(()), |member| Err(older_release_error(member, request)))
+}
+
+fn older_release_error(member: &Member, feature: &str) -> Error {
+    let detail = format!("{} runs a release without {feature}; upgrade every member first", member.name);
+    Error::refused(ErrorCode::LayoutRefused, detail)
 }

@@ -13,11 +13,12 @@ use crate::datatypes::atomic::{Action, Applied, Operation, Register};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
 use crate::platform::request::RequestContext;
+use crate::protocol::causality::ExpiryChange;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::FirstAttempt;
@@ -102,6 +103,9 @@ impl AtomicRequests {
             reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
         } else if self.node.cache.bucket(&id.bucket).is_none() {
             return Err(not_atomic_error(id));
+        } else if request.expiry_change() != ExpiryChange::Replace && options.ttl == Lifetime::Forever {
+            let detail = format!("every value in cache bucket {} expires; use a ttl other than never", id.bucket);
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let operation = request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?;
         let plan = AtomicPlan {

@@ -133,9 +133,12 @@ impl CacheRequests {
         let Some(bucket) = self.node.cache.bucket(&request.id.bucket) else {
             return self.write_and_invalidate(request, first_attempt, None, rules).await;
         };
-        let WriteRequest { ref id, value, expires_at, options, .. } = request;
+        let is_delete = request.is_delete();
+        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, .. } = request;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
-        check_write(value.as_ref(), &options, rules.max_value)?;
+        if patch.is_none() {
+            check_write(value.as_ref(), &options, rules.max_value)?;
+        }
         if bucket.backing().is_some() {
             let (stored, w) = self.backing_request(&bucket, id, options.w)?;
             let mut rules = self.catalog.rules_of(&stored.bucket);
@@ -146,11 +149,12 @@ impl CacheRequests {
             // A delete must also remove the siblings that the cache hid, and its context does not cover.
             let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
             let mut options = WriteOptions { w, context, ..options };
-            if value.is_none() {
+            if is_delete {
                 options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
             }
             let options = self.with_stored_floor(&stored, options).await?;
-            let write = WriteRequest { value, expires_at, options, ..WriteRequest::delete(stored) };
+            let write =
+                WriteRequest { value, expires_at, options, patch, keep_ttl, lookup, ..WriteRequest::delete(stored) };
             return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
         }
         reject_durable(options.durable, &id.bucket)?;

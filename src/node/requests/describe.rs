@@ -54,6 +54,8 @@ pub(crate) fn write(request: &WriteRequest) -> Request {
             ("patch", if update.adds() { Effect::Write } else { Effect::Remove }, update.size() as usize)
         }
         (Some(Patch::Increment(_)), _) => ("patch", Effect::Write, 0),
+        // A full bucket accepts it, because it stores nothing more.
+        (Some(Patch::Touch), _) => ("patch", Effect::Replace, 0),
         (None, Some(value)) => ("put", if has_version { Effect::Replace } else { Effect::Write }, value.bytes.len()),
         (None, None) => ("delete", Effect::Remove, 0),
     };

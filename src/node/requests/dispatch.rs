@@ -19,18 +19,20 @@ use crate::dynamo::cluster::{HiddenWrite, WriteFences};
 use crate::features::cache::CacheBucket;
 use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
-use crate::kv::Outcome;
 use crate::kv::cache::{CacheRead, OnMiss, not_a_cache_error};
 use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{ErrorCode, Outcome};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::confirmation;
 use crate::node::buckets::locks::LockSupport;
+use crate::node::buckets::releases;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::{Metering, RequestContext, are_spans_enabled};
-use crate::protocol::ring::BucketKind;
+use crate::protocol::causality::ExpiryChange;
+use crate::protocol::ring::{BucketKind, Release};
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId};
 
@@ -176,13 +178,18 @@ impl Requests {
             self.node.ensure_serving()?;
             return Err(not_a_cache_error(&request.id.bucket));
         }
+        if request.is_touch() {
+            releases::check_no_member_is_older(&self.node, "touch", Release::TOUCH)?;
+        }
+        let needs_cached_entry = self.needs_cached_entry(&request)?;
+
         // In a linearizable bucket, this node may have made the earlier attempt itself.
         let is_first = request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);
         let result = if let Some(BucketKind::Mergeable(data_type)) = kind {
             Box::pin(self.store.write_mergeable(data_type, request, first_attempt)).await
         } else if request.is_update() {
             self.node.ensure_serving().and(Err(not_mergeable_error(&request.id)))
-        } else if request.is_atomic() || kind == Some(BucketKind::Linearizable) {
+        } else if request.is_atomic() || needs_cached_entry || kind == Some(BucketKind::Linearizable) {
             Box::pin(self.atomic.write(request, first_attempt)).await
         } else {
             let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
@@ -193,6 +200,20 @@ impl Requests {
             }
         };
         result.map_err(|error| if is_first { error.for_delayed_write() } else { error })
+    }
+
+    /// Returns whether a write depends on the expiry of an entry in a cache without a source.
+    fn needs_cached_entry(&self, request: &WriteRequest) -> Result<bool, Error> {
+        if request.expiry_change() == ExpiryChange::Replace {
+            return Ok(false);
+        }
+        let Some(cache) = self.node.cache.bucket(&request.id.bucket) else { return Ok(false) };
+        if matches!(cache.source, Source::Origin(_)) {
+            let detail =
+                format!("cache bucket {} has an origin, so it supports neither touch nor keep_ttl", request.id.bucket);
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        Ok(cache.source == Source::Callers)
     }
 
     pub(crate) async fn changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {

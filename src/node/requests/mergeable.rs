@@ -1,15 +1,15 @@
 //! Patches and deletes in buckets of counters, sets and maps.
 
 use super::fleet_gate::StoreAccess;
-use super::store::{StoreRequests, decode_floor, with_trace_id};
-use crate::dynamo::coordinator::{SessionFloor, WritePlan};
+use super::store::{StoreRequests, decode_floor, with_trace_id, write_level};
+use crate::dynamo::coordinator::{SessionFloor, WriteExtras, WritePlan};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
 };
 use crate::platform::env::bugs;
 use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
-use crate::protocol::causality::{Payload, Supersedes, VersionVector};
+use crate::protocol::causality::{ExpiryChange, Payload, Supersedes, VersionVector};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 
@@ -28,6 +28,9 @@ impl StoreRequests {
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let clock = &self.node.env.clock;
+        // The command itself keeps an expiry.
+        let expiry = if request.is_touch() { ExpiryChange::Touch } else { ExpiryChange::Replace };
+        let (w, sloppy) = write_level(options, expiry);
         let mut plan = WritePlan {
             payload: Payload {
                 expires_at: request.expires_at,
@@ -37,7 +40,7 @@ impl StoreRequests {
             supersedes: Supersedes::Tombstones,
             shown_under: None,
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
-            w: options.w,
+            w,
             floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
             durable: options.durable,
             timeout: options.timeout,
@@ -45,10 +48,11 @@ impl StoreRequests {
             explain: options.explain,
             max_siblings: rules.max_siblings,
             max_object: rules.max_object,
-            sloppy: options.sloppy || options.w == Level::Any,
+            sloppy,
             trace: options.trace.map(|trace| trace.id),
         };
-        let write = |plan| self.node.coordinator.admit_write(id, plan, first_attempt);
+        let extras = WriteExtras { first_attempt, lookup: request.lookup, expiry };
+        let write = |plan| self.node.coordinator.admit_write(id, plan, extras);
         let wrote = match context.filter(|_| command.update.uses_context()) {
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
             None if !command.update.uses_context() => write(plan).await,

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use super::fleet_gate::StoreAccess;
-use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WriteExtras, WritePlan};
 use crate::kv::admin::BucketRules;
+use crate::kv::expiry::mark_request;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest, check_write,
-    expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
+    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
-use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
+use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::retry::FirstAttempt;
@@ -66,20 +67,30 @@ impl StoreRequests {
         first_attempt: Option<FirstAttempt>,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let WriteRequest { ref id, value, expires_at, ref options, .. } = request;
+        request.check_touch_has_expiry(rules.ttl)?;
+        let expiry = request.expiry_change();
+        // A touch is validated and routed like a put.
+        let value = if request.is_touch() { Some(Value::default()) } else { request.value };
+        let WriteRequest { ref id, expires_at, ref options, lookup, .. } = request;
         let keys = self.node.ensure_serving()?;
         check_write(value.as_ref(), options, rules.max_value)?;
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
+
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let (context_generation, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);
-        let request =
-            options.idempotency_key.as_ref().map(|key| request_of(key, id, value.as_ref(), lifetime, context.as_ref()));
+        let request = options
+            .idempotency_key
+            .as_ref()
+            .map(|key| mark_request(request_of(key, id, value.as_ref(), lifetime, context.as_ref()), expiry));
         let supersedes = match value {
+            _ if expiry == ExpiryChange::Touch => Ok(Supersedes::Tombstones),
             Some(_) => Supersedes::for_put(context, rules.blind_writes),
             None => Supersedes::for_delete(context, rules.blind_writes),
         };
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
+
+        let (w, sloppy) = write_level(options, expiry);
         let trace = options.trace;
         let plan = WritePlan {
             ttl: options.ttl.within(rules.ttl).filter(|_| value.is_some() && expires_at.is_none()),
@@ -88,18 +99,19 @@ impl StoreRequests {
             shown_under: context_generation,
             floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
             request,
-            w: options.w,
+            w,
             durable: options.durable,
             timeout: options.timeout,
             return_body: options.return_body,
             explain: options.explain,
             max_siblings: rules.max_siblings,
             max_object: rules.max_object,
-            // At level `any`, a hint alone is enough.
-            sloppy: options.sloppy || options.w == Level::Any,
+            sloppy,
             trace: trace.map(|trace| trace.id),
         };
-        let mut wrote = self.node.coordinator.admit_write(id, plan, first_attempt).await?;
+        let extras = WriteExtras { first_attempt, lookup, expiry };
+
+        let mut wrote = self.node.coordinator.admit_write(id, plan, extras).await?;
         admitted.confirm()?;
         wrote.explain = with_trace_id(trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
@@ -139,6 +151,16 @@ impl StoreRequests {
         if weak && sampler.admit(rate, self.node.env.clock.now()) {
             coordinator.check_staleness(id, options.r, read);
         }
+    }
+}
+
+/// Returns a write's level, and whether fallbacks count toward it. They cannot if the write needs the stored expiry.
+pub(super) fn write_level(options: &WriteOptions, expiry: ExpiryChange) -> (Level, bool) {
+    match (options.w, expiry) {
+        // At level `any`, a hint alone is enough.
+        (w, ExpiryChange::Replace) => (w, options.sloppy || w == Level::Any),
+        (Level::Any, _) => (Level::One, false),
+        (w, _) => (w, false),
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod changes;
 pub(crate) mod expiring_write;
+pub(crate) mod extended_write;
 pub(crate) mod extension;
 pub(crate) mod fleet;
 pub mod gc;

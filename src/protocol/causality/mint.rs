@@ -187,18 +187,34 @@ pub fn write(
         Supersedes::Tombstones => object.siblings.retain(|sibling| !sibling.is_tombstone()),
         Supersedes::Seen => object.siblings.clear(),
     }
+
+    let dot = add_dot(&mut object, actor, reading.max(floor.next()), write.request);
+    object.horizon = object.horizon.max(Horizon::of(&write.payload));
+    let at = object.siblings.partition_point(|other| other.dot < dot);
+    object.siblings.insert(at, Sibling::new(dot, write.payload));
+
+    object.apply_rules(rules);
+    if let Supersedes::Covered(context) = &write.supersedes {
+        object.drop_repeated_attempts(|attempt| context.covers(attempt.dot));
+    }
+    MintedWrite { object, dot }
+}
+
+/// Adds a dot to the object's context, and records its request. The timestamp is at least `stamp`.
+pub(super) fn add_dot(
+    object: &mut Object,
+    actor: ActorId,
+    stamp: Stamp,
+    request: Option<(RequestId, Fingerprint)>,
+) -> Dot {
     let seen = object.context.greatest_stamp().unwrap_or_default();
-    let dot = Dot::new(actor, reading.max(seen.next()).max(floor.next()));
+    let dot = Dot::new(actor, stamp.max(seen.next()));
     // The caller refuses a write that gets the last timestamp.
     invariant!("I-MINT", !object.context.covers(dot) || dot.stamp == Stamp(u64::MAX));
+
     object.context.add(dot);
-    object.horizon = object.horizon.max(Horizon::of(&write.payload));
-    let sibling = Sibling::new(dot, write.payload);
-    let at = object.siblings.partition_point(|other| other.dot < dot);
-    object.siblings.insert(at, sibling);
-    if let Some((id, fingerprint)) = write.request {
+    if let Some((id, fingerprint)) = request {
         object.recent.add(RecentRequest { dot, id, fingerprint });
     }
-    object.apply_rules(rules);
-    MintedWrite { object, dot }
+    dot
 }

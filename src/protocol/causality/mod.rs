@@ -11,6 +11,7 @@
 //! counts replicas.
 
 mod actor;
+mod attempts;
 #[cfg(feature = "unstable")]
 pub mod clock_verdict;
 #[cfg(not(feature = "unstable"))]
@@ -24,6 +25,7 @@ mod mint;
 mod object;
 mod recent;
 mod register;
+mod touch;
 mod version_vector;
 
 #[cfg(test)]
@@ -40,6 +42,7 @@ pub use mint::{BlindWrites, ContextRequired, MintedWrite, NodeClock, Supersedes,
 pub use object::{Horizon, MergeRules, Merged, Object, Payload, Sibling};
 pub use recent::{Fingerprint, RECENT_MAX, RecentRequest, RecentRequests, RequestId};
 pub(crate) use register::{FREES_META, LOCK_META, RESERVED_META, ROOT_META};
+pub(crate) use touch::{ExpiryChange, touch};
 pub use version_vector::{Dot, VersionVector};
 
 pub use compat::*;

@@ -36,6 +36,10 @@ impl Payload {
     pub fn is_expired(&self, now: Wall) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
     }
+
+    pub(super) fn is_live(&self, now: Wall) -> bool {
+        !self.is_tombstone() && !self.is_expired(now)
+    }
 }
 
 /// One current version of an object: a dot and its payload.
@@ -57,15 +61,17 @@ impl Sibling {
         Self { dot, payloads: vec![payload] }
     }
 
-    /// Adds the payloads that another state has for the same dot. Returns whether they differed.
+    /// Adds the payloads that another state has for the same dot. Returns whether they differed by more than a touch.
     pub(super) fn merge_payloads(&mut self, duplicate: &Self) -> bool {
         if self.payloads == duplicate.payloads {
             return false;
         }
         self.payloads.extend_from_slice(&duplicate.payloads);
-        self.payloads.sort();
-        self.payloads.dedup();
-        true
+        // Copies of one value sort by the time of their touch, and the latest stays.
+        self.payloads.sort_by(|a, b| b.cmp(a));
+        self.payloads.dedup_by(|earlier, later| earlier.has_contents_of(later));
+        self.payloads.reverse();
+        self.payloads.len() > 1
     }
 
     /// Returns whether every payload is a tombstone.
@@ -77,7 +83,7 @@ impl Sibling {
     /// Returns whether some payload is neither deleted nor expired at `now`.
     #[must_use]
     pub fn is_live(&self, now: Wall) -> bool {
-        self.payloads.iter().any(|payload| !payload.is_tombstone() && !payload.is_expired(now))
+        self.payloads.iter().any(|payload| payload.is_live(now))
     }
 }
 
@@ -220,7 +226,11 @@ impl Object {
 
     /// Returns whether this state has seen the version `dot`, and no longer has it as a sibling.
     pub(crate) fn has_replaced(&self, dot: Dot) -> bool {
-        self.context.covers(dot) && self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot).is_err()
+        self.context.covers(dot) && !self.has_sibling(dot)
+    }
+
+    pub(super) fn has_sibling(&self, dot: Dot) -> bool {
+        self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot).is_ok()
     }
 
     /// Returns the newest timestamp in the context.
@@ -322,6 +332,9 @@ impl Object {
         merged.context.join(&other.context);
         merged.recent.join(&other.recent);
         merged.apply_rules(rules);
+        merged.drop_repeated_attempts(|attempt| {
+            self.has_replaced_attempt(attempt) || other.has_replaced_attempt(attempt)
+        });
         invariant!("I-CONVERGE", merged.is_canonical() || !self.is_canonical() || !other.is_canonical());
         invariant!("I-DELETE", merged.context.covers_all(&self.context) && merged.context.covers_all(&other.context));
         (merged, clashes)

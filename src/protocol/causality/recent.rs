@@ -60,6 +60,15 @@ impl RecentRequests {
         self.0.iter().find(|recent| recent.id == id && recent.dot.stamp.wall() + window >= now)
     }
 
+    pub(super) fn with_dot(&self, dot: Dot) -> Option<&RecentRequest> {
+        self.0.iter().rev().find(|recent| recent.dot == dot)
+    }
+
+    /// Returns every attempt of a request that a coordinator has applied.
+    pub(super) fn attempts_of(&self, request: &RecentRequest) -> impl Iterator<Item = &RecentRequest> {
+        self.0.iter().filter(|recent| recent.id == request.id && recent.fingerprint == request.fingerprint)
+    }
+
     /// Returns the time up to which requests may have been evicted to stay within [`RECENT_MAX`].
     pub(crate) fn evicted_until(&self) -> Option<Wall> {
         self.0.iter().rev().nth(RECENT_MAX - 1).map(|oldest| oldest.dot.stamp.wall())

@@ -15,6 +15,10 @@ impl Release {
     pub(crate) const LOSS_SCOPES: Self = Self(0, 7);
     /// The first release that reads a layout with an index of version 2.
     pub(crate) const INDEX_VERSION_2: Self = Self(0, 7);
+    /// The first release that merges two attempts of a write into one version.
+    pub(crate) const MERGED_ATTEMPTS: Self = Self(0, 8);
+    /// The first release that merges a touched value with its earlier copy.
+    pub(crate) const TOUCH: Self = Self(0, 8);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

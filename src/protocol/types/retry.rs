@@ -10,6 +10,18 @@ use super::Wall;
 /// Time that a request may take to reach a node after its sender has measured its age.
 pub(crate) const MAX_TRANSIT: Duration = Duration::from_millis(500);
 
+/// When the coordinator of a write with an idempotency key reads the other replicas to look for another attempt. It always
+/// does for a retry that carries its age.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+pub(crate) enum AttemptLookup {
+    /// The client may have used the key before.
+    Always = 0,
+    /// The client has just made up the key. No read is needed where a merge cancels a second attempt (I-ONCE).
+    UnlessMerged = 1,
+    /// The client accepts that a late copy of the request may apply again.
+    Never = 2,
+}
+
 /// A time before which no node, by its own clock, has applied another attempt of a write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FirstAttempt(pub(crate) Wall);

@@ -79,7 +79,8 @@ pub(super) fn authorize_write(api: &Api, caller: &Caller<'_>, request: &WriteReq
         caller.require(Right::Manage, bucket)?;
     }
     // In a linearizable bucket a context is a condition.
-    if options.return_body || request.is_atomic() || (options.context.is_some() && is_linearizable(api, bucket)) {
+    let reads_key = options.return_body || request.is_atomic() || request.is_touch();
+    if reads_key || (options.context.is_some() && is_linearizable(api, bucket)) {
         caller.require(Right::Read, bucket)?;
     }
     Ok(())

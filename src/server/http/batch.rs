@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
@@ -27,12 +26,13 @@ use super::route_table::{Call, Reply, json};
 use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
 use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
 use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
-use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, SiblingView, Update, wire};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, Patch, ReadAnswer, SiblingView, Update, WriteRequest, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::json::{MAX_VALUES, count_values};
 use crate::protocol::types::parse::excerpt;
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::secret::without_bom;
 use crate::protocol::types::{ObjectId, Trace, closest};
 
@@ -55,7 +55,7 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
     let documents = parse_operations(&bytes, caller)?;
     let retry_age = retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at)));
-    let attempt = Attempt { key: key.as_deref(), retry_age };
+    let attempt = Attempt { key: key.as_deref(), retry_age, lookup: params::attempt_lookup(&parts.headers, None)? };
     let results =
         run_operations(api, caller, &query, documents, attempt, begun.trace(&parts.headers), as_envelope).await?;
     let results = results.into_iter().map(|mut body| {
@@ -273,6 +273,7 @@ impl<'de> Deserialize<'de> for Ops {
 struct Attempt<'a> {
     key: Option<&'a [u8]>,
     retry_age: Option<Duration>,
+    lookup: AttemptLookup,
 }
 
 /// Runs the valid operations and returns a result for every operation, in request order.
@@ -281,7 +282,7 @@ async fn run_operations(
     caller: &Caller<'_>,
     query: &Query<'_>,
     documents: Vec<ItemDocument>,
-    Attempt { key, retry_age }: Attempt<'_>,
+    attempt: Attempt<'_>,
     trace: Option<Trace>,
     as_envelope: bool,
 ) -> Result<Vec<ItemResult>, Problem> {
@@ -293,8 +294,7 @@ async fn run_operations(
     let mut results: Vec<Result<ObjectId, Problem>> = Vec::with_capacity(documents.len());
     let mut operations = Vec::with_capacity(documents.len());
     for (index, document) in documents.into_iter().enumerate() {
-        let parsed =
-            operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)), retry_age);
+        let parsed = operation(api, query, document, trace, index, attempt);
         let admit = |item| {
             let id = authorize(api, caller, &item)?;
             if matches!(&item, BatchItem::Write(request) if request.returns_value()) {
@@ -333,11 +333,19 @@ fn operation(
     query: &Query<'_>,
     ItemDocument { document, extra, update }: ItemDocument,
     trace: Option<Trace>,
-    key: Option<Bytes>,
-    retry_age: Option<Duration>,
+    index: usize,
+    attempt: Attempt<'_>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
+    let is_touch = extra.touch == Some(true);
+    if is_touch && (document.op != "patch" || update.as_ref().is_some_and(|update| *update != Update::new())) {
+        return Err(Problem::bad_parameter("touch applies only to a patch that changes nothing else"));
+    }
+
     let mut item = match update {
+        _ if is_touch => {
+            BatchItem::Write(WriteRequest { patch: Some(Patch::Touch), ..document.patch(Update::new(), &default)? })
+        }
         Some(update) => BatchItem::Write(document.patch(update, &default)?),
         None => document.operation(&default)?.into(),
     };
@@ -348,6 +356,9 @@ fn operation(
         BatchItem::Read(..) if condition.is_some() => {
             return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
         }
+        BatchItem::Read(..) if extra.keep_ttl.is_some() || extra.one_round_trip.is_some() => {
+            return Err(Problem::bad_parameter("keep_ttl and one_round_trip do not apply to a get; remove them"));
+        }
         BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
             request.ignores_limits = extra.ignore_limits.unwrap_or(false);
@@ -355,8 +366,12 @@ fn operation(
             if stores_value && request.options.ttl == Lifetime::UNSPECIFIED && expires_at.is_none() {
                 request.options.ttl = query.ttl()?;
             }
-            request.options.idempotency_key = request.options.idempotency_key.take().or(key);
-            request.retry_age = retry_age;
+            if request.options.idempotency_key.is_none() {
+                request.options.idempotency_key = attempt.key.map(|key| derive_idempotency_key(key, index));
+            }
+            request.retry_age = attempt.retry_age;
+            request.lookup = if extra.one_round_trip == Some(true) { AttemptLookup::Never } else { attempt.lookup };
+            request.keep_ttl = extra.keep_ttl.unwrap_or(false);
             request.expires_at = expires_at;
             request.condition = condition;
         }

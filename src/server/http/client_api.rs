@@ -169,11 +169,16 @@ const PATCH_OBJECT: Endpoint = Endpoint {
     method: Verb::Patch,
     id: "patchObject",
     description: "Update a counter, set or map, or add to a decimal integer atomically in a linearizable bucket or a \
-     cache without a source. Also needs the read right",
+     cache without a source. With `touch`, change only the expiry of any key. Also needs the read right",
+    parameters: fields::PATCH,
     headers: fields::PATCH_REQUEST_HEADERS,
     body: Some(json_of::<crate::kv::Update>()),
     example: r#"{"increment":5}"#,
-    answers: &[Success { description: "the new value, as text or in the JSON envelope", ..OBJECT_RESPONSE }],
+    answers: &[
+        Success { description: "the new value, as text or in the JSON envelope", ..OBJECT_RESPONSE },
+        NO_CONTENT,
+    ],
+    problems: &[OBJECT, QUORUM, WRITES, &[of(ErrorCode::NotKnown), of(ErrorCode::LayoutRefused)]],
     ..PUT_OBJECT
 };
 const DELETE_OBJECT: Endpoint = Endpoint {

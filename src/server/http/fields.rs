@@ -82,6 +82,13 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         ValueFormat::Text,
         "instead of `ttl`: a fixed expiry time such as `2030-01-01T00:00:00Z`; a past time expires at once",
     ),
+    field("keep_ttl", BOOLEAN, "keep the expiry of a key that has a value; `ttl` then applies only to a new key"),
+    field("touch", BOOLEAN, "on a PATCH without a body, change only the expiry; 404 if the key has no value"),
+    field(
+        "one_round_trip",
+        BOOLEAN,
+        "do not read other replicas to look for another attempt, unless the write has `Quorate-Retry-Age`",
+    ),
     field(
         "ignore_limits",
         BOOLEAN,
@@ -191,10 +198,18 @@ pub(super) const WRITE: &[&str] = &[
     "expires_at",
     "return",
     "ignore_limits",
+    "keep_ttl",
+    "one_round_trip",
 ];
-/// Parameters of deletes: those of writes except `ttl`, `expires_at` and `ignore_limits`.
+/// Parameters of patches: those of writes, and `touch`.
+pub(super) const PATCH: &[&str] = &{
+    let mut names = ["touch"; WRITE.len() + 1];
+    names.split_at_mut(WRITE.len()).0.copy_from_slice(WRITE);
+    names
+};
+/// Parameters of deletes: those of writes that do not describe a value.
 pub(super) const DELETE: &[&str] =
-    &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return"];
+    &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return", "one_round_trip"];
 /// Parameters of lists.
 pub(super) const LIST: &[&str] = &[
     "prefix",
@@ -264,6 +279,11 @@ const RETRY_AGE: FieldSpec = field(
     ValueFormat::Pattern("^[0-9]+$"),
     "on a retry after an unknown outcome, the milliseconds since the first attempt. If the key cannot remember that \
      far back, the write gets 504 with the reason `retry_too_old` instead of applying twice",
+);
+const ATTEMPT: FieldSpec = field(
+    "Quorate-Attempt",
+    ValueFormat::OneOf(&["first"]),
+    "`first` if the client has just made up the idempotency key. A write with a context then takes one round trip",
 );
 const TOMBSTONES: FieldSpec = field(
     "Quorate-Tombstones",
@@ -337,6 +357,7 @@ pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     FLOOR,
     IDEMPOTENCY_KEY,
     RETRY_AGE,
+    ATTEMPT,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     META,
@@ -353,6 +374,7 @@ pub(super) const DELETE_REQUEST_HEADERS: &[FieldSpec] = &[
     FLOOR,
     IDEMPOTENCY_KEY,
     RETRY_AGE,
+    ATTEMPT,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     UPDATE_LEASE,
@@ -367,6 +389,7 @@ pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
     FLOOR,
     IDEMPOTENCY_KEY,
     RETRY_AGE,
+    ATTEMPT,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     CONSISTENCY,
@@ -376,7 +399,7 @@ pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
     TRACEPARENT,
 ];
 pub(super) const BATCH_REQUEST_HEADERS: &[FieldSpec] =
-    &[IDEMPOTENCY_KEY, RETRY_AGE, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
+    &[IDEMPOTENCY_KEY, RETRY_AGE, ATTEMPT, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
 pub(super) const TRANSACTION_REQUEST_HEADERS: &[FieldSpec] = &[IDEMPOTENCY_KEY, RETRY_AGE, TRACEPARENT];
 pub(super) const BUCKET_REQUEST_HEADERS: &[FieldSpec] = &[IF_MATCH, IF_ABSENT];
 

@@ -121,8 +121,12 @@ async fn admit_request(
         return Err(overload.into());
     }
     let caller = Caller::authenticate(api, parts, connection.remote, None)?;
-    let query =
-        Query::of_request(parts.uri.query(), &parts.headers, if writes { fields::WRITE } else { fields::READ })?;
+    let allowed = match parts.method {
+        Method::PATCH => fields::PATCH,
+        _ if writes => fields::WRITE,
+        _ => fields::READ,
+    };
+    let query = Query::of_request(parts.uri.query(), &parts.headers, allowed)?;
     let id = object_id(parts.uri.path(), PATH, query.get("key_b64"))?;
     caller.require(if writes { Right::Write } else { Right::Read }, &id.bucket)?;
     if query.explain()? {

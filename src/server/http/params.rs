@@ -20,6 +20,7 @@ use crate::protocol::causality::MAX_CONTEXT_LEN;
 use crate::protocol::index::parse_operand;
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::types::parse::{self, ParseError, excerpt};
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Wall, closest};
 use crate::server::listener::limits::RequestLimits;
 
@@ -77,6 +78,7 @@ impl<'a> Query<'a> {
         let uses = [
             (fields::READ, "reads"),
             (fields::WRITE, "writes"),
+            (&["touch"][..], "a PATCH"),
             (fields::LIST, "lists of keys"),
             (fields::CHANGES, "change feeds"),
             (&["all"][..], "lists of buckets"),
@@ -432,6 +434,19 @@ pub(super) fn retry_age(headers: &HeaderMap) -> Result<Option<Duration>, Problem
         )));
     }
     Ok(Some(Duration::from_millis(text.parse().unwrap_or(u64::MAX))))
+}
+
+/// Combines `Quorate-Attempt` with a write's `one_round_trip`.
+pub(super) fn attempt_lookup(headers: &HeaderMap, one_round_trip: Option<bool>) -> Result<AttemptLookup, Problem> {
+    let (name, first) = wire::ATTEMPT;
+    match header_text(headers, name)? {
+        Some(other) if !other.eq_ignore_ascii_case(first) => {
+            Err(Problem::bad_parameter(format!("Quorate-Attempt must be {first}, got {:?}", excerpt(other))))
+        }
+        _ if one_round_trip == Some(true) => Ok(AttemptLookup::Never),
+        Some(_) => Ok(AttemptLookup::UnlessMerged),
+        None => Ok(AttemptLookup::Always),
+    }
 }
 
 /// Rejects a value from a JSON body whose content type or metadata could not be returned as GET response headers.

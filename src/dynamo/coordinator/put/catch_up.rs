@@ -1,6 +1,8 @@
 //! The read with which an owner brings its copy up to date before it coordinates a write. Most writes go ahead if it
-//! fails. A retry and the restart of an expired key do not, unless they are sloppy.
+//! fails. A retry, the restart of an expired key and a write that keeps or changes the current expiry do not, unless they
+//! are sloppy.
 
+use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
@@ -8,8 +10,10 @@ use crate::dynamo::replica::{MergeCause, MergeRequest};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
-use crate::protocol::causality::{decode_head, encode_object};
+use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_object};
 use crate::protocol::quorum::Level;
+use crate::protocol::ring::{BucketKind, Release};
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Mono, Trace};
 
 /// The state of the local copy of a counter, set or map.
@@ -21,15 +25,38 @@ enum LocalCopy {
     Absent,
 }
 
+/// Returns whether the coordinator must look for another attempt of a write on the other replicas.
+pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write: &QuorumWrite) -> bool {
+    if write.request.is_none() {
+        return false;
+    }
+    if write.extras.first_attempt.is_some() {
+        return true;
+    }
+
+    match write.extras.lookup {
+        AttemptLookup::Always => true,
+        AttemptLookup::Never => false,
+        AttemptLookup::UnlessMerged => {
+            // Only with a context does every attempt replace the same versions.
+            let has_context = matches!(write.supersedes, Supersedes::Covered(_));
+            let merges_attempts =
+                |owner| layouts.releases().of(located.snapshot.newest(), owner) >= Some(Release::MERGED_ATTEMPTS);
+            !(has_context && located.kind() == BucketKind::Siblings && located.stores().all(merges_attempts))
+        }
+    }
+}
+
 impl Coordinator {
-    /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a counter, set or map.
+    /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
     pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<(), Error> {
         let needs_expiry =
             located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
         // A copy that looks live may have missed a `ttl` that has already passed.
         let is_missing = needs_expiry
             && (self.inner.peers.has_incoming_hints() || self.local_copy(located).await != LocalCopy::Live);
-        if !is_missing && write.request.is_none() {
+        let uses_expiry = write.extras.expiry != ExpiryChange::Replace;
+        if !is_missing && !uses_expiry && !needs_lookup(&self.inner.layout_manager, located, write) {
             return Ok(());
         }
         let fetched =
@@ -43,12 +70,12 @@ impl Coordinator {
                 let _ = self.fetch_other_copies(located, r, write.deadline).await;
             }
         }
-        let needs_read = (restarts_key || write.first_attempt.is_some()) && !write.sloppy;
+        let needs_read = (restarts_key || uses_expiry || write.extras.first_attempt.is_some()) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
             return Ok(());
         }
         fetched.map_err(|cause| {
-            let subject = if restarts_key { "a later expiry" } else { "an earlier attempt" };
+            let subject = if restarts_key || uses_expiry { "a later expiry" } else { "an earlier attempt" };
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
             self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
         })

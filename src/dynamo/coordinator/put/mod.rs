@@ -15,28 +15,28 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use self::catch_up::needs_lookup;
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedWrite, QuorumWrite, WritePlan};
+use super::operation::{CoordinatedWrite, QuorumWrite, WriteExtras, WritePlan};
 use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::cluster::{Fenced, HiddenWrite, WriteFences};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{Claim, ClientWriteRequest, LocalWrite, ReplicaError};
+use crate::dynamo::replica::{Claim, ClientWriteRequest, LocalWrite, ReplicaError, WriteChecks};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
-use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
+use crate::protocol::causality::{self, ExpiryChange, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Wall};
 
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
     pub async fn put(&self, id: &ObjectId, plan: WritePlan) -> Result<CoordinatedWrite, Error> {
-        self.admit_write(id, plan, None).await
+        self.admit_write(id, plan, WriteExtras::default()).await
     }
 
     /// Waits for a permit, and routes the write until it is answered or can no longer be retried.
@@ -44,12 +44,12 @@ impl Coordinator {
         &self,
         id: &ObjectId,
         plan: WritePlan,
-        first_attempt: Option<FirstAttempt>,
+        extras: WriteExtras,
     ) -> Result<CoordinatedWrite, Error> {
         let admitted = Arc::new(self.admit()?);
         let began = self.inner.env.clock.now();
         let deadline = began + plan.timeout;
-        let mut write = QuorumWrite::new(plan, first_attempt, began, deadline);
+        let mut write = QuorumWrite::new(plan, extras, began, deadline);
         // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
         let timeout = if write.request.is_some() { write.timeout / 2 } else { write.timeout / 4 * 3 };
         let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
@@ -196,14 +196,16 @@ impl Coordinator {
         write: QuorumWrite,
         guard: impl Send + 'static,
     ) -> Result<Acknowledged, Error> {
-        let QuorumWrite { began, deadline, fallback_for, replaces, first_attempt, .. } = write;
+        let QuorumWrite { began, deadline, fallback_for, replaces, extras, .. } = write;
+        let WriteExtras { first_attempt, expiry, .. } = extras;
         let withdrawal = Withdrawal { coordinator: self, located: &located, level: write.w };
         withdrawal.check()?;
-        if write.sets_expiry() || located.kind().data_type().is_some() {
+        let depends_on_expiry = expiry != ExpiryChange::Replace || located.kind().data_type().is_some();
+        if write.sets_expiry() || depends_on_expiry {
             self.inner.peers.clock().settled(deadline.since(self.inner.env.clock.now())).await;
         }
         let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
-        if idempotency_claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
+        if needs_lookup(&self.inner.layout_manager, &located, &write) || fallback_for.is_none() && depends_on_expiry {
             let caught_up = async {
                 match fallback_for {
                     None => self.catch_up(&located, &write).await,
@@ -251,7 +253,7 @@ impl Coordinator {
             flush: write.durable > 0,
             stands_for: fallback_for,
         };
-        let local = LocalWrite { request, replaces, first_attempt };
+        let local = LocalWrite { request, replaces, checks: WriteChecks { first_attempt, expiry } };
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         if fallback_for.is_some() {
@@ -263,6 +265,7 @@ impl Coordinator {
             coordinator: self.clone(),
             located: Arc::clone(&located),
             plan: write.plan,
+            expiry,
             fallback_for,
             began,
             deadline,

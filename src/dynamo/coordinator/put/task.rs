@@ -11,7 +11,7 @@ use crate::dynamo::coordinator::operation::{CoordinatedWrite, WritePlan};
 use crate::dynamo::coordinator::state::{Coordinator, IdempotencyClaim};
 use crate::dynamo::replica::VersionedWrite;
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
-use crate::protocol::causality::{Dot, Object};
+use crate::protocol::causality::{Dot, ExpiryChange, Object};
 use crate::protocol::quorum::{NoVote, PutAction, PutCore, PutFailure};
 use crate::protocol::types::{Mono, StoreId, Wall};
 
@@ -63,6 +63,7 @@ pub(super) struct WriteTask {
     pub(super) coordinator: Coordinator,
     pub(super) located: Arc<ObjectRoute>,
     pub(super) plan: WritePlan,
+    pub(super) expiry: ExpiryChange,
     /// The owner for which this node acts as fallback, if any.
     pub(super) fallback_for: Option<StoreId>,
     pub(super) began: Mono,
@@ -98,6 +99,11 @@ impl WriteTask {
                 if siblings > 1 {
                     inner.metrics.quorum.sibling_writes.inc();
                 }
+                let expires_at = if self.expiry == ExpiryChange::Touch {
+                    coordinated.object.expiry_after_touch()
+                } else {
+                    expiry_of(&coordinated.object, coordinated.dot)
+                };
                 Ok(CoordinatedWrite {
                     object: self.plan.return_body.then(|| coordinated.object.clone()),
                     context: coordinated.object.context().clone(),
@@ -105,7 +111,7 @@ impl WriteTask {
                     digest: coordinated.digest,
                     siblings: u32::try_from(siblings).unwrap_or(u32::MAX),
                     alone: is_only_sibling(&coordinated.object, coordinated.dot),
-                    expires_at: expiry_of(&coordinated.object, coordinated.dot),
+                    expires_at,
                     replayed: coordinated.replayed,
                     counted,
                     explain,

@@ -8,7 +8,7 @@
 //! waits for the doubtful siblings to be gone.
 //!
 //! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
-//! expiry. That round is an empty update, which adopts the expiry.
+//! expiry or a delete. That round is an empty update, which adopts either.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 
 use super::task::WriteTask;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite, WritePlan};
+use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite, WriteExtras, WritePlan};
 use crate::dynamo::coordinator::predecessors::PredecessorQuery;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
@@ -26,7 +26,7 @@ use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody, Write};
 use crate::protocol::causality::mergeable::Command;
-use crate::protocol::causality::{Dot, Object, Sibling, Supersedes, VersionVector, decode_object};
+use crate::protocol::causality::{Dot, ExpiryChange, Object, Sibling, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Mono, StoreId};
@@ -38,6 +38,7 @@ pub(super) struct Unseen {
     coordinator: Coordinator,
     located: Arc<ObjectRoute>,
     plan: WritePlan,
+    keeps_expiry: bool,
     first: VersionedWrite,
     differing: Vec<StoreId>,
     /// The siblings at the first sign that the write was replaced. They include every earlier write that is left.
@@ -69,6 +70,7 @@ impl Unseen {
             coordinator: task.coordinator.clone(),
             located: Arc::clone(&task.located),
             plan: task.plan.clone(),
+            keeps_expiry: task.expiry == ExpiryChange::Keep,
             first: first.clone(),
             differing: task.differing.clone(),
             possibly_earlier: OnceLock::new(),
@@ -137,7 +139,9 @@ impl Unseen {
             None => return self.repair(&located, &merged, &copies).await.map(|()| None),
             Some(_) => return Ok(None),
         }
-        let write = QuorumWrite { replaces, ..QuorumWrite::new(plan, None, self.began, self.deadline) };
+        let expiry = if self.keeps_expiry { ExpiryChange::Keep } else { ExpiryChange::Replace };
+        let extras = WriteExtras { expiry, ..WriteExtras::default() };
+        let write = QuorumWrite { replaces, ..QuorumWrite::new(plan, extras, self.began, self.deadline) };
         Ok(Some(coordinator.version_and_replicate(located, write, guard).await?.wrote))
     }
 

@@ -19,11 +19,10 @@ use crate::dynamo::replica::WriteFailure;
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::requests::client_write::{ClientWriteRequest, VersionedWrite};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
+use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteChecks};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{PartitionId, StoreId, Wall};
 
 /// A request to store an object as a fallback for a replica.
@@ -80,7 +79,7 @@ impl Shard {
         work: &mut HintWork,
         request: &ClientWriteRequest,
         owner: StoreId,
-        first_attempt: Option<FirstAttempt>,
+        checks: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_writable()?;
         let place = &request.place;
@@ -91,13 +90,8 @@ impl Shard {
             0 => self.env.entropy.u64().max(1),
             tenure => tenure,
         };
-        let mut minted = self.assign_version(
-            &object,
-            request,
-            Some(tenure),
-            crate::protocol::types::Stamp::default(),
-            first_attempt,
-        )?;
+        let above = crate::protocol::types::Stamp::default();
+        let mut minted = self.assign_version(&object, request, Some(tenure), above, checks)?;
         // A write with no earlier hint contains no old data, so it can use the current epoch.
         minted.epoch = known.map_or_else(|| self.hint_epoch(place.partition), |existing| Epoch(existing.epoch));
         if minted.replayed {

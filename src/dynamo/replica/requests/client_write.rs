@@ -11,7 +11,7 @@ use crate::dynamo::replica::shard::{Loaded, Shard};
 use crate::dynamo::replica::{Claim, ReplicaError, WriteFailure};
 use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
 use crate::protocol::causality::{
-    self, Fingerprint, MergeRules, NodeClock, Object, Payload, digest_of_record, encode_object,
+    self, ExpiryChange, Fingerprint, MergeRules, NodeClock, Object, Payload, digest_of_record, encode_object,
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
@@ -46,8 +46,15 @@ pub(crate) struct LocalWrite {
     pub(crate) request: ClientWriteRequest,
     /// A sibling that the object must still have. Otherwise the write is too late.
     pub(crate) replaces: Option<causality::Dot>,
+    pub(crate) checks: WriteChecks,
+}
+
+/// What a write must look up in the stored object.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteChecks {
     /// For a retry, the time since which the object must remember all requests.
     pub(crate) first_attempt: Option<FirstAttempt>,
+    pub(crate) expiry: ExpiryChange,
 }
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
@@ -75,18 +82,18 @@ impl Shard {
         write: &LocalWrite,
         claim: &Claim,
     ) -> Result<VersionedWrite, WriteFailure> {
-        let LocalWrite { ref request, replaces, first_attempt } = *write;
+        let LocalWrite { ref request, replaces, checks } = *write;
         self.check_can_start(request)?;
         let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
         if let Some(owner) = request.stands_for {
             take_claim()?;
-            return self.write_as_fallback(hints, request, owner, first_attempt);
+            return self.write_as_fallback(hints, request, owner, checks);
         }
         let entry = self.load_for_write(loaded, request)?;
         if replaces.is_some_and(|dot| entry.object.siblings().iter().all(|sibling| sibling.dot != dot)) {
             return Err(ReplicaError::TooLate.into());
         }
-        let minted = self.assign_version(&entry.object, request, None, Stamp::default(), first_attempt)?;
+        let minted = self.assign_version(&entry.object, request, None, Stamp::default(), checks)?;
         // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
         take_claim()?;
         if !minted.replayed {
@@ -127,9 +134,10 @@ impl Shard {
         self.charge_space(write.record.len());
     }
 
-    /// Reads the wall clock. An update of a counter, set or map removes what has expired, so it needs a right one (I-CLOCK).
-    fn time_of_write(&self, local: &Object, payload: &Payload) -> Result<Wall, ReplicaError> {
-        if Command::data_type_of(payload).is_none() || !local.has_expiry() {
+    /// Reads the wall clock. A write whose result depends on what has expired needs a right one (I-CLOCK).
+    fn time_of_write(&self, local: &Object, payload: &Payload, expiry: ExpiryChange) -> Result<Wall, ReplicaError> {
+        let depends_on_expiry = expiry != ExpiryChange::Replace || Command::data_type_of(payload).is_some();
+        if !depends_on_expiry || !local.has_expiry() {
             return Ok(self.env.clock.wall());
         }
         let time = self.identity.clock().time();
@@ -144,7 +152,7 @@ impl Shard {
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
         above: Stamp,
-        first_attempt: Option<FirstAttempt>,
+        WriteChecks { first_attempt, expiry }: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
@@ -176,7 +184,10 @@ impl Shard {
             self.era = minter.era;
             self.clock = NodeClock::starting_after(minter.clock_base);
         }
-        let wall = self.time_of_write(local, &write.payload)?;
+        let wall = self.time_of_write(local, &write.payload, expiry)?;
+        if expiry == ExpiryChange::Touch && !local.is_live(wall) {
+            return Err(WriteFailure::Rejected(Rejection::NoValue));
+        }
         self.isolated_writes.mark(self, place, wall)?;
         let reading = self.clock.next(wall);
         if minter.lease.needs_renewal(reading, wall) {
@@ -214,7 +225,16 @@ impl Shard {
             // A collected dot would look like an unseen write and stop the object from ever expiring.
             self.gc_states.strip_context(place, context);
         }
-        let minted = causality::write(base, write, actor, reading, floor, rules);
+        if expiry == ExpiryChange::Keep
+            && let Some(current) = base.longest_lived(wall)
+        {
+            write.payload.expires_at = current.expires_at;
+        }
+        let minted = if expiry == ExpiryChange::Touch {
+            causality::touch(base, &write, actor, reading.max(floor.next()), wall, rules)
+        } else {
+            causality::write(base, write, actor, reading, floor, rules)
+        };
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime.into());
         }
@@ -227,7 +247,7 @@ impl Shard {
             return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() }.into());
         }
         let record = encode_object(&object);
-        if record.len() > *max_object && siblings > 1 {
+        if record.len() > *max_object && siblings > 1 && expiry != ExpiryChange::Touch {
             return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: *max_object }.into());
         }
         let digest = digest_of_record(&record);
@@ -248,5 +268,6 @@ fn replay(
     }
     let record = encode_object(object);
     let digest = digest_of_record(&record);
-    Ok(VersionedWrite { object: object.clone(), record, digest, dot: found.dot, replayed: true, epoch })
+    let dot = object.sibling_of(found).unwrap_or(found.dot);
+    Ok(VersionedWrite { object: object.clone(), record, digest, dot, replayed: true, epoch })
 }

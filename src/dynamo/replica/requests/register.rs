@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::dynamo::replica::shard::{Loaded, Op, Shard};
-use crate::dynamo::replica::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite};
+use crate::dynamo::replica::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite, WriteChecks};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::{Dot, Object, Sibling};
 use crate::protocol::gc::{Epoch, StaleEpochError};
@@ -97,7 +97,7 @@ impl Shard {
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
             return Ok(None);
         }
-        let added = self.assign_version(&entry.object, request, None, floor, None)?;
+        let added = self.assign_version(&entry.object, request, None, floor, WriteChecks::default())?;
         // A new actor may have forgotten proposals under the old one's ballot.
         if basis.is_some_and(|basis| basis.actor != added.dot.actor) {
             return Ok(None);

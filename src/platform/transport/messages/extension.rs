@@ -26,12 +26,13 @@ pub(crate) trait Extension: Message + Default + 'static {
 pub(crate) mod forwarded_writes {
     pub(crate) const EXPIRING_WRITE: &str = "write.expiring";
     pub(crate) const RETRIED_WRITE: &str = "write.retried";
+    pub(crate) const EXTENDED_WRITE: &str = "write.extended";
     pub(crate) const ATOMIC_OPERATION: &str = "atomic.operation";
     pub(crate) const ATOMIC_STEPS: &str = "atomic.steps";
     pub(crate) const CACHE_OPERATION: &str = "cache.operation";
     pub(crate) const CACHE_RELAY: &str = "cache.relay";
-    pub(crate) const ALL: [&str; 6] =
-        [EXPIRING_WRITE, RETRIED_WRITE, ATOMIC_OPERATION, ATOMIC_STEPS, CACHE_OPERATION, CACHE_RELAY];
+    pub(crate) const ALL: [&str; 7] =
+        [EXPIRING_WRITE, RETRIED_WRITE, EXTENDED_WRITE, ATOMIC_OPERATION, ATOMIC_STEPS, CACHE_OPERATION, CACHE_RELAY];
 }
 
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {

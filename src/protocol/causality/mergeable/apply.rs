@@ -78,6 +78,8 @@ pub(crate) enum Rejection {
     KeyReused,
     #[error("the key may have forgotten an earlier attempt")]
     RetryTooOld,
+    #[error("the key has no value")]
+    NoValue,
     #[error(transparent)]
     Unreadable(#[from] RecordError),
 }
@@ -138,6 +140,7 @@ impl Command {
         };
         let entries_before = state.entries.len();
         let previous = state.lifetime;
+        let was_deleted = previous.is_none() || state.has_outlived_delete();
         let next_stamp = writer.stamp.max(local.greatest_stamp().unwrap_or_default().next());
         let mut edit = Edit { state, writer, request, next_stamp, added: Vec::new() };
         edit.remove(&self.update, &covered)?;
@@ -165,7 +168,7 @@ impl Command {
                 return Err(Rejection::ValueTooLarge { bytes, limit: self.max_value });
             }
         }
-        let stays_absent = previous.is_none() && (self.deletes_if_empty || self.update.removes());
+        let stays_absent = was_deleted && (self.deletes_if_empty || self.update.removes());
         if entries == 0 && (stays_absent || self.deletes_if_empty && self.update.removes()) {
             lifetime.expires_at = Some(LONG_AGO);
         }

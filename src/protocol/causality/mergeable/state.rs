@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::DataType;
-use super::entry::{Entry, Head};
+use super::entry::{Entry, Head, LONG_AGO};
 use super::ledger::Ledger;
 use crate::protocol::causality::{Dot, Object, RecordError};
 use crate::protocol::types::{ActorId, Stamp, Wall};
@@ -18,6 +18,8 @@ pub(crate) struct State<'a> {
     pub(crate) lifetime: Option<Lifetime>,
     /// The expiry that an update inherits: the most recently chosen one that has not passed.
     pub(super) inherited: Option<Lifetime>,
+    /// Whether one of the heads is that of a delete.
+    has_delete: bool,
     pub(super) ledger: Ledger,
     pub(super) entries: Vec<Stored<'a>>,
 }
@@ -107,8 +109,14 @@ impl<'a> State<'a> {
         }
         let running = lifetimes.iter().copied().filter(|lifetime| lifetime.end() > now);
         let inherited = running.max_by_key(|lifetime| (lifetime.expiry_set, lifetime.end()));
+        let has_delete = lifetimes.iter().any(|lifetime| lifetime.expires_at == Some(LONG_AGO));
         let lifetime = current_lifetime(lifetimes, now);
-        Ok(Self { data_type, newest, lifetime, inherited, ledger: ledger.unwrap_or_default(), entries })
+        Ok(Self { data_type, newest, lifetime, inherited, has_delete, ledger: ledger.unwrap_or_default(), entries })
+    }
+
+    /// Returns whether the key exists only because an update that added nothing was concurrent with its delete (I-TOUCH).
+    pub(crate) fn has_outlived_delete(&self) -> bool {
+        self.has_delete && self.lifetime.is_some() && self.current_entries().next().is_none()
     }
 
     /// Returns whether an entry belongs to the current lifetime. A writer that never saw an expired value cannot remove
@@ -164,7 +172,8 @@ impl<'a> State<'a> {
 }
 
 impl Object {
-    /// Returns whether an update that missed the most recently set expiry would keep a counter, set or map beyond it.
+    /// Returns whether an update that missed a delete or the most recently set expiry would keep a counter, set or map
+    /// beyond it.
     pub(crate) fn outlives_its_expiry(&self, now: Wall) -> bool {
         let heads = self.siblings().iter().filter(|sibling| sibling.is_head());
         let mut expiries = heads.flat_map(|head| &head.payloads).map(|payload| payload.expires_at);
@@ -173,6 +182,10 @@ impl Object {
             return false;
         }
         let Some(Ok(state)) = State::of(self, now) else { return false };
+        if state.has_outlived_delete() {
+            return true;
+        }
+
         // The bucket's default is no request to shorten the key's life.
         let chosen = state.inherited.filter(|inherited| inherited.expiry_set != Stamp(0));
         chosen.zip(state.lifetime).is_some_and(|(chosen, current)| chosen.end() < current.end())

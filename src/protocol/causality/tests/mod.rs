@@ -1,5 +1,6 @@
 //! Generators that produce reachable object states from random histories of writes and merges.
 
+mod attempts;
 mod kv679;
 mod laws;
 mod records;
@@ -75,7 +76,8 @@ fn states(lww: bool, ops: &[Op]) -> Vec<Object> {
                     WriteMode::Blind => Supersedes::Tombstones,
                     WriteMode::Overwrite => Supersedes::Seen,
                 };
-                let request = request.map(|r| (RequestId([r; 16]), Fingerprint([r; 16])));
+                // Writes share IDs, but differ in their contents. `attempts` has the histories that repeat a write.
+                let request = request.map(|r| (RequestId([r; 16]), Fingerprint([all.len() as u8; 16])));
                 let write = Write { payload: payload.clone(), supersedes, request };
                 let minted = super::write(
                     &now[*at],

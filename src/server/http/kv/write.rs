@@ -10,7 +10,7 @@ use super::response::{add_value_headers, common_headers, envelope_response, inse
 use super::{ObjectResponse, accepts_envelope};
 use crate::kv::admin::LARGEST_OBJECT;
 use crate::kv::wire::{self, Envelope};
-use crate::kv::{Lifetime, SiblingView, WriteAnswer, WriteRequest};
+use crate::kv::{Lifetime, Patch, SiblingView, WriteAnswer, WriteRequest};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Mono, ObjectId};
 use crate::server::http::access::Caller;
@@ -61,6 +61,9 @@ pub(super) async fn parse_write(
         retry_age,
         ignores_limits,
         requires_cache,
+        lookup: params::attempt_lookup(&parts.headers, query.boolean("one_round_trip")?)?,
+        keep_ttl: query.boolean("keep_ttl")?.unwrap_or(false),
+        patch: query.boolean("touch")?.unwrap_or(false).then_some(Patch::Touch),
         ..WriteRequest::delete(id)
     };
     atomic::authorize_write(api, caller, &request)?;
@@ -86,7 +89,9 @@ pub(super) async fn handle_write(
     if parts.method != Method::DELETE {
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
-        if parts.method == Method::PATCH {
+        if request.is_touch() {
+            body::refuse_options(api, &parts.headers, body).await?;
+        } else if parts.method == Method::PATCH {
             let (update, reservation) = body::read_update(api, &parts.headers, body, max_body).await?;
             request.patch = Some(update.into());
             _body_memory = Some(reservation);
@@ -100,8 +105,8 @@ pub(super) async fn handle_write(
     }
     let headers = std::mem::take(&mut parts.headers);
     if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
-        if request.patch.is_some() {
-            return Err(Problem::bad_parameter("Quorate-Lease does not apply to PATCH; remove it"));
+        if request.patch.is_some() || request.keep_ttl {
+            return Err(Problem::bad_parameter("Quorate-Lease applies neither to PATCH nor with keep_ttl; remove it"));
         }
         cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));

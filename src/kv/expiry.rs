@@ -1,0 +1,81 @@
+//! The requests that keep a key's expiry, or change nothing else: their validation and errors.
+
+use std::time::Duration;
+
+use super::{Error, ErrorCode, ErrorReason, Lifetime, Patch, WriteRequest};
+use crate::protocol::causality::{ExpiryChange, Fingerprint, RequestId};
+use crate::protocol::types::ObjectId;
+
+impl WriteRequest {
+    /// Creates a request that gives the key's value the TTL in its options, its fixed expiry, or else the bucket's TTL. It
+    /// never revives a key, and fails with [`ErrorReason::NoValue`] if that has no value.
+    #[must_use]
+    pub fn touch(id: ObjectId) -> Self {
+        Self { patch: Some(Patch::Touch), ..Self::delete(id) }
+    }
+
+    /// Makes a put or patch keep the expiry of a key that has a value. Its TTL then applies only if it creates the key.
+    #[must_use]
+    pub fn keeping_ttl(self) -> Self {
+        Self { keep_ttl: true, ..self }
+    }
+
+    pub(crate) const fn is_touch(&self) -> bool {
+        matches!(self.patch, Some(Patch::Touch))
+    }
+
+    pub(crate) const fn expiry_change(&self) -> ExpiryChange {
+        if self.is_touch() {
+            ExpiryChange::Touch
+        } else if self.keep_ttl {
+            ExpiryChange::Keep
+        } else {
+            ExpiryChange::Replace
+        }
+    }
+
+    /// Rejects the options that contradict a touch or `keep_ttl`.
+    pub(super) fn check_expiry_change(&self) -> Result<(), Error> {
+        let detail = if self.keep_ttl && self.is_touch() {
+            "touch changes the expiry, and keep_ttl keeps it; send only one of them"
+        } else if self.keep_ttl && self.is_delete() {
+            "a delete has no expiry; omit keep_ttl"
+        } else if self.keep_ttl && self.expires_at.is_some() {
+            "expires_at conflicts with keep_ttl; give a new key its expiry with ttl"
+        } else if self.is_touch() && self.options.return_body {
+            "a touch returns no value; omit return"
+        } else if self.is_touch() && self.options.context.is_some() {
+            "a touch applies to every value of the key; omit the context"
+        } else {
+            return Ok(());
+        };
+        Err(Error::refused(ErrorCode::BadParameter, detail))
+    }
+
+    /// Rejects a touch that names no expiry in a bucket without one, so that a forgotten option makes no value permanent.
+    pub(crate) fn check_touch_has_expiry(&self, default_ttl: Option<Duration>) -> Result<(), Error> {
+        let names_expiry = self.options.ttl != Lifetime::UNSPECIFIED || self.expires_at.is_some();
+        if !self.is_touch() || names_expiry || default_ttl.is_some() {
+            return Ok(());
+        }
+        let detail =
+            format!("a touch needs a ttl, because bucket {} has none; `never` removes the expiry", self.id.bucket);
+        Err(Error::refused(ErrorCode::BadParameter, detail))
+    }
+}
+
+/// Adds a write's change of the expiry to its fingerprint. That of any other write stays as earlier releases stored it.
+pub(crate) fn mark_request(
+    (id, fingerprint): (RequestId, Fingerprint),
+    change: ExpiryChange,
+) -> (RequestId, Fingerprint) {
+    (id, Fingerprint((u128::from_le_bytes(fingerprint.0) ^ change as u128).to_le_bytes()))
+}
+
+impl Error {
+    /// Returns the error of a touch that found no value.
+    pub(crate) fn no_value() -> Self {
+        Self::refused(ErrorCode::NotKnown, "the key has no value, so its expiry was not changed")
+            .with_reason(ErrorReason::NoValue)
+    }
+}

@@ -1,0 +1,39 @@
+//! Merges the versions that several coordinators gave to one request (I-ONCE).
+//!
+//! A coordinator that has missed one attempt of a write assigns a second dot to another. Both dots are in the recent
+//! requests of any state that has seen both, so a merge can treat them as one version: a write that replaces either
+//! replaces both, and until then only the later one stays. A first attempt with a context therefore needs no read.
+//!
+//! That cannot work in an `lww` bucket, where the second dot has already displaced every write between the two. The model
+//! is `tests/models/first_attempt.rs`.
+
+use super::{Dot, Object, RecentRequest};
+
+impl Object {
+    /// Drops each sibling for whose request another attempt `is_replaced`, or is a later sibling.
+    pub(super) fn drop_repeated_attempts(&mut self, is_replaced: impl Fn(&RecentRequest) -> bool) {
+        let is_repeated = |own: &&RecentRequest| {
+            let rank = |dot: Dot| (dot.stamp, dot.actor);
+            let wins = |other: &RecentRequest| self.has_sibling(other.dot) && rank(other.dot) > rank(own.dot);
+            self.recent.attempts_of(own).any(|other| other.dot != own.dot && (is_replaced(other) || wins(other)))
+        };
+        let requests = self.siblings.iter().filter_map(|sibling| self.recent.with_dot(sibling.dot));
+        let repeated: Vec<Dot> = requests.filter(is_repeated).map(|request| request.dot).collect();
+
+        // A repeated overwrite can have replaced the very write that replaced its other attempt.
+        if repeated.len() < self.siblings.len() {
+            self.siblings.retain(|sibling| !repeated.contains(&sibling.dot));
+        }
+    }
+
+    /// Returns whether a write has replaced this attempt, rather than another attempt of the same request.
+    pub(super) fn has_replaced_attempt(&self, attempt: &RecentRequest) -> bool {
+        let has_merged_it = self.recent.with_dot(attempt.dot).is_some() && self.sibling_of(attempt).is_some();
+        self.has_replaced(attempt.dot) && !has_merged_it
+    }
+
+    /// Returns the sibling that stands for a request, unless it has been replaced.
+    pub(crate) fn sibling_of(&self, request: &RecentRequest) -> Option<Dot> {
+        self.recent.attempts_of(request).map(|attempt| attempt.dot).find(|dot| self.has_sibling(*dot))
+    }
+}

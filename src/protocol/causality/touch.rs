@@ -1,0 +1,67 @@
+//! Writes that keep a key's expiry, or change nothing else (I-TOUCH).
+//!
+//! A touch adds no sibling. It changes the expiry of the live ones under their own dots, so any write that replaces a
+//! value also replaces its touched copy, even a write that never saw the touch. The touch takes a dot for the context
+//! alone, by which session floors and retries can name it. Of two copies of a value, a merge keeps the later touched.
+
+use std::time::Duration;
+
+use super::mint::add_dot;
+use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Write};
+use crate::protocol::types::{ActorId, Stamp, Wall};
+
+/// What a write does with the expiry of the key's current value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+pub(crate) enum ExpiryChange {
+    /// The new value has the write's expiry.
+    Replace = 0,
+    /// The new value has the expiry of the current one, and the write's only if there is none.
+    Keep = 1,
+    /// The current value gets the write's expiry.
+    Touch = 2,
+}
+
+impl Payload {
+    /// Returns whether the payloads differ at most in the times that a touch sets.
+    pub(super) fn has_contents_of(&self, other: &Self) -> bool {
+        self.value == other.value && self.content_type == other.content_type && self.meta == other.meta
+    }
+}
+
+impl Object {
+    /// Returns the live value that expires last.
+    pub(crate) fn longest_lived(&self, now: Wall) -> Option<&Payload> {
+        let payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
+        payloads.filter(|payload| payload.is_live(now)).max_by_key(|payload| Horizon::of(payload))
+    }
+
+    /// Returns the expiry that the latest touch has set.
+    pub(crate) fn expiry_after_touch(&self) -> Option<Wall> {
+        let payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
+        payloads.filter(|payload| !payload.is_tombstone()).max_by_key(|payload| payload.written_at)?.expires_at
+    }
+}
+
+/// Gives the values that are live at `now` the expiry of `write`. The dot's timestamp is at least `stamp`.
+pub(crate) fn touch(
+    local: &Object,
+    write: &Write,
+    actor: ActorId,
+    stamp: Stamp,
+    now: Wall,
+    rules: &MergeRules,
+) -> MintedWrite {
+    let mut object = local.clone();
+
+    let payloads = object.siblings.iter_mut().flat_map(|sibling| &mut sibling.payloads);
+    for payload in payloads.filter(|payload| payload.is_live(now)) {
+        // This orders the touch after every one that it has seen, whatever their clocks showed.
+        payload.written_at = now.max(payload.written_at + Duration::from_millis(1));
+        payload.expires_at = write.payload.expires_at;
+    }
+    object.horizon = object.horizon.max(Horizon::of(&write.payload));
+
+    let dot = add_dot(&mut object, actor, stamp, write.request);
+    object.apply_rules(rules);
+    MintedWrite { object, dot }
+}

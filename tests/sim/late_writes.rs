@@ -1,0 +1,235 @@
+//! Writes that must not undo later ones, while nodes restart, pause and are cut off: late copies of a request that takes
+//! one round trip (I-ONCE), and touches (I-TOUCH).
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use quorate::env::Entropy;
+use quorate::kv::{ErrorReason, Lifetime};
+use quorate::sim::cluster::Setup;
+use quorate::sim::net::CrashKind;
+use quorate::sim::time::SimTime;
+use quorate::{Error, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
+use serde_json::json;
+
+use crate::sloppy::{SECOND, sim, values};
+use crate::sweep::scenario_seeds;
+use crate::world::{World, id};
+
+const MACHINES: usize = 4;
+const HOUR: Duration = Duration::from_secs(3600);
+const THINK_TIME: Duration = Duration::from_millis(150);
+
+/// Whether the clients use the feature, or imitate it with ordinary writes, which the checks must then detect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Real,
+    Imitated,
+}
+
+struct Run {
+    world: World,
+    entropy: Entropy,
+    is_over: Cell<bool>,
+    checks: Cell<u32>,
+    violations: RefCell<Vec<String>>,
+}
+
+impl Run {
+    async fn start(time: SimTime, seed: u64, settings: serde_json::Value) -> Self {
+        let world = World::of(time, Setup { partitions: 8, ..Setup::new(seed, MACHINES) }).await;
+        world.configure("b", settings).await;
+        Self {
+            world,
+            entropy: Entropy::seeded(seed),
+            is_over: Cell::new(false),
+            checks: Cell::new(0),
+            violations: RefCell::default(),
+        }
+    }
+
+    fn any_machine(&self) -> usize {
+        self.entropy.below(MACHINES as u64) as usize
+    }
+
+    fn check(&self, holds: bool, what: impl FnOnce() -> String) {
+        self.checks.set(self.checks.get() + 1);
+        if !holds {
+            self.violations.borrow_mut().push(what());
+        }
+    }
+
+    /// Applies two faults at a time, beside a link that keeps one replica behind.
+    async fn inject_faults(&self) {
+        let World { cluster, time, .. } = &self.world;
+        for round in 0..6 {
+            let first = self.any_machine();
+            let second = (first + 1) % MACHINES;
+            (0..MACHINES).filter(|from| *from != first).for_each(|from| self.world.delay(from, first, 2 * THINK_TIME));
+            time.sleep(3 * SECOND).await;
+
+            cluster.crash(first, CrashKind::Killed);
+            if round % 2 == 0 {
+                cluster.pause(second);
+            } else {
+                self.world.isolate(&[second]).await;
+            }
+            time.sleep(2 * SECOND).await;
+
+            cluster.resume(second);
+            cluster.net().heal();
+            cluster.start(first).await.unwrap();
+            time.sleep(3 * SECOND).await;
+        }
+        self.is_over.set(true);
+    }
+
+    async fn send(&self, request: WriteRequest) -> Option<Result<WriteAnswer, Error>> {
+        Some(self.world.cluster.kv(self.any_machine())?.submit(request).await)
+    }
+
+    /// Retries a write through random nodes until one acknowledges it. Returns `None` for a touch without a value.
+    async fn write(&self, mut request: WriteRequest) -> Option<WriteAnswer> {
+        let began = self.world.time.now();
+        let mut may_have_applied = false;
+        loop {
+            request.retry_age = may_have_applied.then(|| Duration::from_micros(self.world.time.now() - began));
+            match self.send(request.clone()).await {
+                Some(Ok(answer)) => return Some(answer),
+                Some(Err(error)) if error.reason() == Some(ErrorReason::NoValue) => return None,
+                Some(Err(error)) => {
+                    assert_ne!(error.reason(), Some(ErrorReason::RetryTooOld));
+                    may_have_applied |= error.outcome != Outcome::NotApplied;
+                }
+                None => {}
+            }
+            self.world.time.sleep(THINK_TIME).await;
+        }
+    }
+
+    async fn read(&self, id: &ObjectId) -> ReadAnswer {
+        loop {
+            if let Some(kv) = self.world.cluster.kv(self.any_machine())
+                && let Ok(answer) = kv.get(id.clone(), ReadOptions::default()).await
+            {
+                return answer;
+            }
+            self.world.time.sleep(THINK_TIME).await;
+        }
+    }
+
+    /// Overwrites one key again and again, while a proxy repeats the request before.
+    async fn overwrite_behind_a_proxy(&self, id: ObjectId, method: Method) {
+        let mut previous = None::<WriteRequest>;
+        let mut context = self.read(&id).await.context;
+        for number in (0..).take_while(|_| !self.is_over.get()) {
+            let options = WriteOptions { context: Some(context), ..keyed(format!("{number}")) };
+            let request = WriteRequest::put(id.clone(), format!("{number}")).with_options(options).in_one_round_trip();
+            self.write(request.clone()).await;
+
+            if let Some(mut copy) = previous.replace(request) {
+                if method == Method::Imitated {
+                    copy.options.idempotency_key = Some(format!("copy {number}").into());
+                }
+                self.send(copy).await;
+            }
+
+            let found = self.read(&id).await;
+            self.check(values(&found) == [format!("{number}")], || {
+                format!("{id}: {number} reads {:?}", values(&found))
+            });
+            context = found.context;
+            self.world.time.sleep(THINK_TIME).await;
+        }
+    }
+
+    /// Creates keys, extends each, writes it without changing its expiry, and then touches it during its delete.
+    async fn touch_during_deletes(&self, client: usize, mode: &str, method: Method) {
+        let write =
+            |id| if mode == "counter" { WriteRequest::increment(id, 1) } else { WriteRequest::put(id, "value") };
+
+        for number in (0..).take_while(|_| !self.is_over.get()) {
+            let id = id("b", &format!("{client}-{number}"));
+            let expiring = |name: &str, ttl| WriteOptions { ttl: Lifetime::For(ttl), ..keyed(name.to_owned()) };
+            let expiries =
+                async || self.read(&id).await.siblings.iter().map(|view| view.expires_at).collect::<Vec<_>>();
+            let created = self.write(write(id.clone()).with_options(expiring("create", HOUR))).await.unwrap();
+
+            self.write(WriteRequest::touch(id.clone()).with_options(expiring("extend", 3 * HOUR))).await;
+            self.write(write(id.clone()).keeping_ttl().with_options(expiring("keep", HOUR))).await;
+            let found = expiries().await;
+            let is_extended = !found.is_empty() && found.iter().all(|at| *at > created.expires_at.map(|at| at + HOUR));
+            self.check(is_extended, || format!("{id} expires at {found:?}, after {:?}", created.expires_at));
+
+            let touch = if method == Method::Real { WriteRequest::touch(id.clone()) } else { write(id.clone()) };
+            let mut delete = keyed("delete".to_owned());
+            // There, the context would be a condition, which the touch can make fail.
+            if mode != "linearizable" {
+                delete.context = Some(self.read(&id).await.context);
+            }
+            join(
+                self.write(WriteRequest::delete(id.clone()).with_options(delete)),
+                self.write(touch.with_options(expiring("race", 5 * HOUR))),
+            )
+            .await;
+            let found = expiries().await;
+            self.check(found.is_empty(), || format!("{id} is back after its delete"));
+            self.world.time.sleep(THINK_TIME).await;
+        }
+    }
+
+    fn finish(self) -> Vec<String> {
+        assert!(self.checks.get() > 100, "only {} checks", self.checks.get());
+        assert_eq!(self.world.cluster.tally().clashes, 0, "one dot with two values");
+        self.world.cluster.end();
+        self.violations.into_inner()
+    }
+}
+
+fn keyed(idempotency_key: String) -> WriteOptions {
+    WriteOptions { idempotency_key: Some(idempotency_key.into()), ..WriteOptions::default() }
+}
+
+fn violations_with_copies(seed: u64, mode: &str, method: Method) -> Vec<String> {
+    sim(seed, async |time| {
+        let run = Run::start(time, seed, json!({"mode": mode})).await;
+        let clients = (0..4).map(|client| run.overwrite_behind_a_proxy(id("b", &format!("{client}")), method));
+        join(run.inject_faults(), join_all(clients)).await;
+        run.finish()
+    })
+}
+
+fn violations_with_touches(seed: u64, mode: &str, method: Method) -> Vec<String> {
+    sim(seed, async |time| {
+        let settings = if mode == "siblings" { json!({"blind_writes": "overwrite"}) } else { json!({"mode": mode}) };
+        let run = Run::start(time, seed, settings).await;
+        let clients = (0..4).map(|client| run.touch_during_deletes(client, mode, method));
+        join(run.inject_faults(), join_all(clients)).await;
+        run.finish()
+    })
+}
+
+#[test]
+fn late_copy_of_a_write_with_a_context_changes_nothing() {
+    for seed in scenario_seeds(3) {
+        assert_eq!(violations_with_copies(seed, "siblings", Method::Real), [""; 0], "seed {seed}");
+    }
+    assert_ne!(violations_with_copies(1, "siblings", Method::Imitated), [""; 0]);
+}
+
+/// This is the documented cost of `one_round_trip`, and shows that the copies do reach lagging coordinators.
+#[test]
+fn late_copy_without_a_lookup_can_undo_a_write_under_last_write_wins() {
+    assert_ne!(violations_with_copies(1, "lww", Method::Real), [""; 0]);
+}
+
+#[test]
+fn touch_lasts_and_never_revives_a_deleted_key() {
+    for mode in ["siblings", "lww", "linearizable", "counter"] {
+        for seed in scenario_seeds(2) {
+            assert_eq!(violations_with_touches(seed, mode, Method::Real), [""; 0], "{mode}, seed {seed}");
+        }
+        assert_ne!(violations_with_touches(1, mode, Method::Imitated), [""; 0], "{mode}");
+    }
+}
