@@ -2,7 +2,7 @@
 //!
 //! A coordinator that has missed one attempt of a write assigns a second dot to another. Both dots are in the recent
 //! requests of any state that has seen both, so a merge can treat them as one version: a write that replaces either
-//! replaces both, and until then only the later one stays. A first attempt with a context therefore needs no read.
+//! replaces both, and until then only the later one stays, with any touch of the other. A first attempt with a context therefore needs no read.
 //!
 //! That cannot work in an `lww` bucket, where the second dot has already displaced every write between the two. The model
 //! is `tests/models/first_attempt.rs`.
@@ -10,6 +10,19 @@
 use super::{Dot, Object, RecentRequest};
 
 impl Object {
+    /// Applies the rules to the merge of two states.
+    pub(super) fn merge_attempts(&mut self, states: [&Self; 2]) {
+        self.drop_repeated_attempts(|attempt| states.iter().any(|state| state.has_replaced_attempt(attempt)));
+
+        for sibling in &mut self.siblings {
+            let Some(own) = self.recent.with_dot(sibling.dot) else { continue };
+            for other in self.recent.attempts_of(own).filter(|other| other.dot != own.dot) {
+                let copies = states.iter().flat_map(|state| &state.siblings).filter(|copy| copy.dot == other.dot);
+                copies.for_each(|copy| sibling.adopt_touch(copy));
+            }
+        }
+    }
+
     /// Drops each sibling for whose request another attempt `is_replaced`, or is a later sibling.
     pub(super) fn drop_repeated_attempts(&mut self, is_replaced: impl Fn(&RecentRequest) -> bool) {
         let is_repeated = |own: &&RecentRequest| {

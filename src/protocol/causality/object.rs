@@ -332,9 +332,9 @@ impl Object {
         merged.context.join(&other.context);
         merged.recent.join(&other.recent);
         merged.apply_rules(rules);
-        merged.drop_repeated_attempts(|attempt| {
-            self.has_replaced_attempt(attempt) || other.has_replaced_attempt(attempt)
-        });
+        if !rules.last_write_wins {
+            merged.merge_attempts([self, other]);
+        }
         invariant!("I-CONVERGE", merged.is_canonical() || !self.is_canonical() || !other.is_canonical());
         invariant!("I-DELETE", merged.context.covers_all(&self.context) && merged.context.covers_all(&other.context));
         (merged, clashes)

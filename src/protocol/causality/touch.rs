@@ -3,11 +3,13 @@
 //! A touch adds no sibling. It changes the expiry of the live ones under their own dots, so any write that replaces a
 //! value also replaces its touched copy, even a write that never saw the touch. The touch takes a dot for the context
 //! alone, by which session floors and retries can name it. Of two copies of a value, a merge keeps the later touched.
+//!
+//! A value counts as touched if its write time is after its dot's timestamp, so the stored format needs no flag.
 
 use std::time::Duration;
 
 use super::mint::add_dot;
-use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Write};
+use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Write};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// What a write does with the expiry of the key's current value.
@@ -25,6 +27,21 @@ impl Payload {
     /// Returns whether the payloads differ at most in the times that a touch sets.
     pub(super) fn has_contents_of(&self, other: &Self) -> bool {
         self.value == other.value && self.content_type == other.content_type && self.meta == other.meta
+    }
+}
+
+impl Sibling {
+    /// Applies the touch, if any, that `attempt` of the same request has had.
+    pub(super) fn adopt_touch(&mut self, attempt: &Self) {
+        let [payload] = &attempt.payloads[..] else { return };
+        let delay = payload.written_at.0.saturating_sub(attempt.dot.stamp.wall().0);
+        if delay == 0 {
+            return;
+        }
+
+        // The same delay keeps the order of several touches.
+        let written_at = self.dot.stamp.wall() + Duration::from_millis(delay);
+        self.merge_payloads(&Self::new(self.dot, Payload { written_at, ..payload.clone() }));
     }
 }
 
@@ -53,11 +70,12 @@ pub(crate) fn touch(
 ) -> MintedWrite {
     let mut object = local.clone();
 
-    let payloads = object.siblings.iter_mut().flat_map(|sibling| &mut sibling.payloads);
-    for payload in payloads.filter(|payload| payload.is_live(now)) {
-        // This orders the touch after every one that it has seen, whatever their clocks showed.
-        payload.written_at = now.max(payload.written_at + Duration::from_millis(1));
-        payload.expires_at = write.payload.expires_at;
+    for Sibling { dot, payloads } in &mut object.siblings {
+        for payload in payloads.iter_mut().filter(|payload| payload.is_live(now)) {
+            // This orders the touch after the write and every touch that it has seen, whatever their clocks showed.
+            payload.written_at = now.max(payload.written_at.max(dot.stamp.wall()) + Duration::from_millis(1));
+            payload.expires_at = write.payload.expires_at;
+        }
     }
     object.horizon = object.horizon.max(Horizon::of(&write.payload));
 

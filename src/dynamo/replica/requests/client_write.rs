@@ -217,6 +217,10 @@ impl Shard {
         let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
         let base = shed.as_ref().unwrap_or(local);
         let mut write = write.clone();
+        if write.request.is_some() {
+            // The forwarding node's clock may be ahead, and a later time would mark this attempt as touched.
+            write.payload.written_at = write.payload.written_at.min(wall);
+        }
         let mut floor = minter.floor.max(above);
         if let causality::Supersedes::Covered(context) = &mut write.supersedes {
             // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on

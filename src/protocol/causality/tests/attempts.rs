@@ -90,6 +90,7 @@ impl History {
             return;
         }
 
+        change.payload.written_at = now;
         let minted =
             write(&self.replicas[at], change.clone(), ActorId(at as u64), Stamp::at(now), Stamp(0), &self.rules);
         dots.push(minted.dot);
@@ -102,11 +103,15 @@ impl History {
 
     /// Returns the request of each sibling, once the replicas have converged.
     fn survivors(&self) -> Vec<usize> {
-        let request = |sibling: &Sibling| sibling.payloads[0].meta["request"].parse().unwrap();
+        let request = |sibling: &Sibling| request_of(&sibling.payloads[0]);
         let mut requests: Vec<usize> = self.converged().siblings().iter().map(request).collect();
         requests.sort_unstable();
         requests
     }
+}
+
+fn request_of(payload: &Payload) -> usize {
+    payload.meta["request"].parse().unwrap()
 }
 
 proptest! {
@@ -131,6 +136,19 @@ proptest! {
         prop_assert_eq!(merged(a, b, &rules), merged(b, a, &rules));
         prop_assert_eq!(merged(&merged(a, b, &rules), c, &rules), merged(a, &merged(b, c, &rules), &rules));
         prop_assert!(!merged(a, b, &rules).merge(a, &rules).changed);
+    }
+
+    #[test]
+    fn touch_of_any_attempt_lasts(steps in steps()) {
+        let history = History::run(false, steps);
+        let touched = |object: &Object| -> Vec<usize> {
+            let payloads = object.siblings().iter().map(|sibling| &sibling.payloads[0]);
+            payloads.filter(|payload| payload.expires_at.is_some()).map(request_of).collect()
+        };
+
+        let ever: BTreeSet<usize> = history.states.iter().flat_map(touched).collect();
+        let expected: BTreeSet<usize> = history.survivors().into_iter().filter(|request| ever.contains(request)).collect();
+        prop_assert_eq!(BTreeSet::from_iter(touched(&history.converged())), expected);
     }
 
     #[test]
