@@ -30,6 +30,7 @@ mod overload;
 #[cfg(feature = "client")]
 mod range_delete;
 mod raw_http;
+mod round_trips;
 #[cfg(feature = "client")]
 mod transactions;
 mod watch;

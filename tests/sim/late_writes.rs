@@ -10,7 +10,9 @@ use quorate::kv::{ErrorReason, Lifetime};
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::{Error, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
+use quorate::{
+    Error, ErrorCode, Kv, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
+};
 use serde_json::json;
 
 use crate::sloppy::{SECOND, sim, values};
@@ -18,6 +20,7 @@ use crate::sweep::scenario_seeds;
 use crate::world::{World, id};
 
 const MACHINES: usize = 4;
+const MAX_SECONDS: u64 = 300;
 const HOUR: Duration = Duration::from_secs(3600);
 const THINK_TIME: Duration = Duration::from_millis(150);
 
@@ -77,6 +80,9 @@ impl Run {
             }
             time.sleep(2 * SECOND).await;
 
+            for from in 0..MACHINES {
+                cluster.net().set_link(&cluster.address(from), &cluster.address(first), None);
+            }
             cluster.resume(second);
             cluster.net().heal();
             cluster.start(first).await.unwrap();
@@ -85,8 +91,21 @@ impl Run {
         self.is_over.set(true);
     }
 
-    async fn send(&self, request: WriteRequest) -> Option<Result<WriteAnswer, Error>> {
-        Some(self.world.cluster.kv(self.any_machine())?.submit(request).await)
+    /// Calls a random node. A node that is down, paused or killed meanwhile gives no response.
+    async fn call<T>(&self, call: impl AsyncFnOnce(&dyn Kv) -> Result<T, Error>) -> Result<T, Error> {
+        assert!(self.world.time.now() < MAX_SECONDS * 1_000_000, "the clients make no progress");
+        let silence = || Error::new(ErrorCode::Unreachable, Outcome::Unknown, "no response");
+        let kv = self.world.cluster.kv(self.any_machine()).ok_or_else(silence)?;
+
+        tokio::select! {
+            biased;
+            result = call(&*kv) => result,
+            () = self.world.time.sleep(2 * SECOND) => Err(silence()),
+        }
+    }
+
+    async fn send(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        self.call(async |kv| kv.submit(request).await).await
     }
 
     /// Retries a write through random nodes until one acknowledges it. Returns `None` for a touch without a value.
@@ -96,13 +115,12 @@ impl Run {
         loop {
             request.retry_age = may_have_applied.then(|| Duration::from_micros(self.world.time.now() - began));
             match self.send(request.clone()).await {
-                Some(Ok(answer)) => return Some(answer),
-                Some(Err(error)) if error.reason() == Some(ErrorReason::NoValue) => return None,
-                Some(Err(error)) => {
-                    assert_ne!(error.reason(), Some(ErrorReason::RetryTooOld));
+                Ok(answer) => return Some(answer),
+                Err(error) if error.reason() == Some(ErrorReason::NoValue) => return None,
+                Err(error) => {
+                    assert!(self.world.time.now() - began < 60_000_000, "{request:?} keeps failing: {error}");
                     may_have_applied |= error.outcome != Outcome::NotApplied;
                 }
-                None => {}
             }
             self.world.time.sleep(THINK_TIME).await;
         }
@@ -110,9 +128,7 @@ impl Run {
 
     async fn read(&self, id: &ObjectId) -> ReadAnswer {
         loop {
-            if let Some(kv) = self.world.cluster.kv(self.any_machine())
-                && let Ok(answer) = kv.get(id.clone(), ReadOptions::default()).await
-            {
+            if let Ok(answer) = self.call(async |kv| kv.get(id.clone(), ReadOptions::default()).await).await {
                 return answer;
             }
             self.world.time.sleep(THINK_TIME).await;
@@ -132,7 +148,8 @@ impl Run {
                 if method == Method::Imitated {
                     copy.options.idempotency_key = Some(format!("copy {number}").into());
                 }
-                self.send(copy).await;
+                // The proxy discards the response.
+                let _ = self.send(copy).await;
             }
 
             let found = self.read(&id).await;
