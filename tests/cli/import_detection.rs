@@ -148,6 +148,57 @@ fn several_columns_may_have_no_name() {
 }
 
 #[test]
+fn the_unnamed_first_column_of_a_data_frame_can_be_the_key() {
+    let (_node, base) = single_node();
+    let from_r = "\"\",\"mpg\",\"cyl\"\n\"Fiat 128\",32.4,4\n\"Valiant\",18.1,6\n";
+    assert_keys(
+        base,
+        &[
+            ("--key=", from_r, &["Fiat 128", "Valiant"]),
+            ("--key=", ",name,age\n0,Ann,31\n1,Bob,\n", &["0", "1"]),
+            ("--key=", "\tname\n0\tAnn\n1\tBob\n", &["0", "1"]),
+            ("--key=", ",0,1\na,0.5,1.5\n", &["a"]),
+            ("--key name --key=", ",name,,age\n0,Ann,x,31\n", &["Ann/0"]),
+        ],
+    );
+    assert_refused(
+        base,
+        &[
+            (2, "--key model", from_r, "select that one with --key ''"),
+            (2, "--key mpg,", from_r, "no header"),
+            (2, "--key=", "\"mpg\"\t\"cyl\"\n\"Valiant\"\t18.1\t6\n", "col.names=NA"),
+            (2, "--key=", "id,,name\n1,x,Ann\n", "starts with an empty cell"),
+        ],
+    );
+}
+
+#[test]
+fn a_marker_is_null_unless_it_is_quoted_text() {
+    let (_node, base) = single_node();
+    let rows = "id,country,size\n1,\"NA\",NA\n2,NA,\"NA\"\n3,,-999\n\"NA\",NAM,5\n";
+    let report = stderr(&import(0, base, "b --key id --number size --null NA --null -999", rows));
+    assert_eq!(report.matches("\"NA\" in quotation marks is stored as text").count(), 1, "{report}");
+    let expected = [
+        r#"{"id":"1","country":"NA","size":null}"#,
+        r#"{"id":"2","country":null,"size":null}"#,
+        r#"{"id":"3","country":"","size":null}"#,
+        r#"{"id":"NA","country":"NAM","size":5}"#,
+    ];
+    assert_eq!(values(&export(base, "b")), expected);
+
+    import(0, base, "empty --key id --null=", "id,a,b\n1,,\"\"\n");
+    assert_eq!(values(&export(base, "empty")), [r#"{"id":"1","a":null,"b":""}"#]);
+    assert_refused(
+        base,
+        &[
+            (1, "--key id --number size", "id,size\n1,NA\n", "name it with --null"),
+            (1, "--key id --null NA", "id,size\nNA,1\n", "which --null marks as missing"),
+            (2, "--key id --null NA", "{\"id\":1}\n", "--null applies only to CSV"),
+        ],
+    );
+}
+
+#[test]
 fn line_breaks_in_cells_stay_as_written() {
     let (_node, base) = single_node();
     let report = stderr(&import(1, base, "b --key id", "id,v\r\n1,\"a\r\nb\rc\nd\"\r\nshort\r\n"));

@@ -14,15 +14,16 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::parse;
 
 pub(in crate::cli) const IMPORT: &str = "\
-Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings, except with --number. The
-format, delimiter, gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the
-exit code is then 1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file. It
-replaces counters, sets and maps too. An export creates its indexes, and a bucket that has no settings, with the mode
-that it came from.
+Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings, except with --number and
+--null. The format, delimiter, gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and
+skipped, and the exit code is then 1. Importing again creates no siblings, but overwrites any newer writes to the keys
+in the file. It replaces counters, sets and maps too. An export creates its indexes, and a bucket that has no settings,
+with the mode that it came from.
 
 Examples:
   quorate import towns data/cities.tsv --key key --number population
   quorate import users users.csv.gz --key id --dry-run
+  quorate import cars cars.csv --key '' --null NA         a data frame from R or pandas
   quorate import orders page.json --rows data --key customer.id,number
   quorate import towns towns.jsonl                        restore the output of `quorate export`";
 
@@ -65,7 +66,7 @@ pub(super) struct FileArgs {
     /// CSV, TSV, JSON Lines or a JSON document; `-` reads stdin.
     #[arg(value_name = "FILE")]
     pub(super) path: PathBuf,
-    /// The key's column or field, such as id or user.id, or several, such as country,id. Omit it to restore an export.
+    /// The key's column or field, such as id or user.id, or several, such as country,id. '' is a first column without a name. Omit it to restore an export.
     #[arg(long, value_name = "COLUMN")]
     pub(super) key: Vec<String>,
     /// The text between the parts of a key that has several.
@@ -74,6 +75,9 @@ pub(super) struct FileArgs {
     /// The CSV or TSV columns to store as numbers, such as price,stock. The decimal mark is a dot; an empty cell is null.
     #[arg(long, value_name = "COLUMN", requires = "key")]
     pub(super) number: Vec<String>,
+    /// Store CSV or TSV cells with this text as null, such as NA. Outside --number, a quoted cell stays text. Can be repeated.
+    #[arg(long, value_name = "TEXT", requires = "key", allow_negative_numbers = true)]
+    pub(super) null: Vec<String>,
     /// The array of rows in a JSON document, such as data or result.items. Default: detected.
     #[arg(long, value_name = "FIELD", value_parser = NonEmptyStringValueParser::new())]
     pub(super) rows: Option<String>,

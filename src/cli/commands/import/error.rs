@@ -33,14 +33,23 @@ pub(super) enum FileError {
     #[error("found no header with a column {key:?}; the columns seem to be {columns:?}; check --key and --delimiter")]
     NoHeader { key: String, columns: Vec<String> },
     #[error(
+        "found no header with a column {key:?}; the columns seem to be {columns:?}, after one without a name; select that one with --key ''"
+    )]
+    KeyMayBeUnnamed { key: String, columns: Vec<String> },
+    #[error(
+        "found no header that starts with an empty cell, as --key '' needs; the columns seem to be {0:?}; check --key, and \
+         in R use write.csv, or write.table with col.names=NA"
+    )]
+    NoUnnamedColumn(Vec<String>),
+    #[error(
         "the header is in doubt: line {line} has {key:?}, but may be a row or a title; correct --key, or name the header \
          with --header-line. The candidates are:{candidates}"
     )]
     AmbiguousHeader { key: String, line: u64, candidates: HeaderCandidates },
     #[error("--number names the column {name:?}, but the header has {header:?}")]
     NoNumberColumn { name: String, header: String },
-    #[error("--number applies only to CSV and TSV; the fields of JSON keep their types")]
-    NumberForJson,
+    #[error("{0} applies only to CSV and TSV; the fields of JSON keep their types")]
+    TypeForJson(&'static str),
     #[error("the rows could be in any of {0:?}; choose one with --rows, where \".\" is the document itself")]
     AmbiguousRows(Vec<String>),
     #[error("line {line}: the document has no array {path:?}; check --rows")]
@@ -80,6 +89,10 @@ pub(crate) enum RowError {
     PaddedKey(String),
     #[error("{column:?} must be a number such as -1234.5, without separators, units or leading zeros, got {cell:?}")]
     NotNumber { column: String, cell: String },
+    #[error("{column:?} must be a number, got {cell:?}; if that marks a missing value, name it with --null")]
+    MayBeNull { column: String, cell: String },
+    #[error("the key is {0:?}, which --null marks as missing; quote the cell if it is text")]
+    NullKey(String),
     #[error("invalid JSON: {}", without_position(.0))]
     Json(#[from] serde_json::Error),
     #[error("the row must be a JSON object")]

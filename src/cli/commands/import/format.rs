@@ -40,7 +40,10 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
         _ => args.format.unwrap_or_else(|| detect_format(start)),
     };
     if format != FileFormat::Csv && !args.number.is_empty() {
-        return Err(FileError::NumberForJson);
+        return Err(FileError::TypeForJson("--number"));
+    }
+    if format != FileFormat::Csv && !args.null.is_empty() {
+        return Err(FileError::TypeForJson("--null"));
     }
     let may_nest = args.rows.is_none() && args.format != Some(FileFormat::Jsonl) && start.starts_with('{');
     let detected = match &key {

@@ -83,6 +83,7 @@ struct Line {
     filled: usize,
     /// Number of cells up to the last that is not empty.
     used_width: usize,
+    starts_empty: bool,
     key: KeyMatch,
     first_number: Option<usize>,
     /// Whether a space follows each delimiter, as in a sentence.
@@ -116,6 +117,7 @@ impl Search<'_> {
                 width: cells.len(),
                 filled: filled.clone().count(),
                 used_width: cells.iter().rposition(|cell| !cell.is_empty())? + 1,
+                starts_empty: cells.first()?.is_empty(),
                 key: match self.key.columns(&cells) {
                     None => KeyMatch::Missing,
                     Some(_) if self.key.exact_columns(&cells).is_some() => KeyMatch::Exact,
@@ -143,15 +145,27 @@ impl Search<'_> {
     fn first_with_key<'l>(&self, lines: &'l [Line]) -> Result<&'l Line, FileError> {
         let with_key = lines.iter().filter(|line| line.key != KeyMatch::Missing);
         let Some(first) = with_key.clone().min_by_key(|line| (line.filled == 1, line.index)) else {
-            let widest = lines.iter().min_by_key(|line| Reverse(line.filled));
-            let columns = widest.map(|line| line.names.clone()).unwrap_or_default();
-            return Err(FileError::NoHeader { key: self.key.names(), columns });
+            return Err(self.no_header(lines));
         };
         let splits: Vec<&Line> = with_key.filter(|line| line.index == first.index && line.filled > 1).collect();
         let [one, other, ..] = splits[..] else { return Ok(first) };
         match splits.iter().filter(|split| self.fits_most_rows(split)).collect::<Vec<_>>()[..] {
             [only] => Ok(only),
             _ => Err(FileError::AmbiguousDelimiter(one.delimiter.into(), other.delimiter.into())),
+        }
+    }
+
+    /// Explains that no line has the key columns, with the names in the widest line.
+    fn no_header(&self, lines: &[Line]) -> FileError {
+        let key = self.key.names();
+        // An unnamed column counts, or the row below such a header would be wider.
+        let widest = lines.iter().min_by_key(|line| Reverse(line.filled + usize::from(line.starts_empty)));
+        let columns = widest.map(|line| line.names.clone()).unwrap_or_default();
+
+        match (widest.is_some_and(|line| line.starts_empty), self.key.has_unnamed_column()) {
+            (true, false) => FileError::KeyMayBeUnnamed { key, columns },
+            (false, true) => FileError::NoUnnamedColumn(columns),
+            _ => FileError::NoHeader { key, columns },
         }
     }
 

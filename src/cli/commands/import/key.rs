@@ -30,6 +30,10 @@ impl KeySpec {
         self.names.join(",")
     }
 
+    pub(super) fn has_unnamed_column(&self) -> bool {
+        self.names.iter().any(String::is_empty)
+    }
+
     /// Returns whether the field at `path` is the key or a part of it.
     pub(super) fn uses(&self, path: &str) -> bool {
         self.names.iter().any(|name| name == path || name.split(',').any(|part| part.trim() == path))
@@ -75,12 +79,17 @@ impl KeySpec {
 }
 
 /// Returns the positions of the named columns. A name matches exactly, or else one column that differs in case.
+/// The empty name matches only the first column, in which R and pandas write the names of the rows.
 pub(super) fn find_columns<'a>(names: &'a [String], header: &[&str]) -> Result<Vec<usize>, &'a str> {
     let find = |name: &str| {
         let folded = name.trim().to_lowercase();
+        if folded.is_empty() {
+            return header.first().filter(|column| column.is_empty()).map(|_| 0);
+        }
+
         let mut similar = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded);
         let exact = header.iter().position(|column| *column == name);
-        exact.or_else(|| similar.next().filter(|_| similar.next().is_none())).filter(|_| !folded.is_empty())
+        exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
     };
     resolve(names, find)
 }
@@ -93,6 +102,10 @@ fn resolve<T>(names: &[String], find: impl Fn(&str) -> Option<T>) -> Result<Vec<
             Some(whole) => found.push(whole),
             None => {
                 for part in name.split(',').map(str::trim) {
+                    // A stray comma must not select the unnamed column.
+                    if part.is_empty() {
+                        return Err(part);
+                    }
                     found.push(find(part).ok_or(part)?);
                 }
             }

@@ -1,6 +1,7 @@
-//! Reads CSV and TSV rows as JSON objects of strings and numbers, in column order.
+//! Reads CSV and TSV rows as JSON objects of strings, numbers and nulls, in column order.
 
 use std::collections::BTreeSet;
+use std::sync::Once;
 
 use csv::ByteRecord;
 use serde::ser::{SerializeMap, Serializer};
@@ -27,8 +28,17 @@ pub(super) struct TableReader {
     key: KeySpec,
     key_columns: Vec<usize>,
     number_columns: Vec<usize>,
+    null_markers: Vec<String>,
+    quoted_marker_note: Once,
     quoting: bool,
     trim: bool,
+}
+
+/// The cells of one record.
+struct Cells<'a> {
+    texts: Vec<&'a str>,
+    /// Whether each was in quotation marks. Empty if none was.
+    quoted: Vec<bool>,
 }
 
 impl TableReader {
@@ -45,6 +55,8 @@ impl TableReader {
             key,
             key_columns: Vec::new(),
             number_columns: Vec::new(),
+            null_markers: args.null.clone(),
+            quoted_marker_note: Once::new(),
             quoting: !args.no_quotes,
             trim: args.trim,
         };
@@ -52,7 +64,7 @@ impl TableReader {
         if sample.lines().take(found.lines_above).any(|above| !above.trim().is_empty()) {
             note(&format!("note: the header is on line {line}; ignoring the text above it"));
         }
-        let cells = table.cells(line).map_err(|source| FileError::Syntax { line, source })?;
+        let cells = table.cells(line).map_err(|source| FileError::Syntax { line, source })?.texts;
         let is_padded = cells.len() > 1 && cells[1..].iter().all(|name| name.starts_with(' '));
         table.columns = column_names(&cells, line)?;
         if is_padded {
@@ -82,24 +94,49 @@ impl TableReader {
         }
     }
 
-    fn cells(&self, line: u64) -> Result<Vec<&str>, RowError> {
+    fn cells(&self, line: u64) -> Result<Cells<'_>, RowError> {
         let text = self.csv.get_ref().row()?;
         let cells: Result<Vec<&str>, _> = self.record.iter().map(std::str::from_utf8).collect();
         let cells = cells.map_err(|_| RowError::Encoding("UTF-8"))?;
-        if self.quoting && text.contains('"') && !is_well_quoted(text, &cells) {
-            return Err(RowError::Quotes(line + with_line_feeds(text.trim_end()).matches('\n').count() as u64));
+
+        let misquoted = || RowError::Quotes(line + with_line_feeds(text.trim_end()).matches('\n').count() as u64);
+        let has_quotes = self.quoting && text.contains('"');
+        let quoted = if has_quotes { find_quoted(text, &cells).ok_or_else(misquoted)? } else { Vec::new() };
+        Ok(Cells { texts: if self.trim { cells.into_iter().map(str::trim).collect() } else { cells }, quoted })
+    }
+
+    /// Returns whether a cell has a marker for null. R writes a missing value as `NA`, and the text as `"NA"`.
+    fn is_null(&self, cells: &Cells<'_>, at: usize) -> bool {
+        let is_marker = |text: &str| self.null_markers.iter().any(|marker| marker == text);
+        if self.number_columns.contains(&at) {
+            return is_marker(cells.texts[at].trim());
         }
-        Ok(if self.trim { cells.into_iter().map(str::trim).collect() } else { cells })
+
+        let text = cells.texts[at];
+        if !is_marker(text) {
+            return false;
+        }
+
+        let is_quoted = cells.quoted.get(at) == Some(&true);
+        if is_quoted {
+            // Some programs quote every cell, so the user may have expected null.
+            self.quoted_marker_note.call_once(|| note(&format!("note: {text:?} in quotation marks is stored as text")));
+        }
+        !is_quoted
     }
 
     fn parse(&self, line: u64) -> Result<Row, RowError> {
-        let cells = self.cells(line)?;
+        let record = self.cells(line)?;
+        let cells = &record.texts;
         let expected = self.columns.len();
         if cells.len() < expected || cells[expected..].iter().any(|extra| !extra.trim().is_empty()) {
             return Err(RowError::Width { expected, got: cells.len() });
         }
-        if self.columns.iter().zip(&cells).all(|(name, cell)| name == cell.trim_start_matches('\u{feff}').trim()) {
+        if self.columns.iter().zip(cells).all(|(name, cell)| name == cell.trim_start_matches('\u{feff}').trim()) {
             return Err(RowError::RepeatedHeader);
+        }
+        if let Some(at) = self.key_columns.iter().find(|at| self.is_null(&record, **at)) {
+            return Err(RowError::NullKey(excerpt(cells[*at])));
         }
         let parts: Vec<String> = self.key_columns.iter().map(|at| cells[*at].to_owned()).collect();
         if let Some(padded) = parts.iter().find(|part| *part != part.trim()) {
@@ -115,7 +152,9 @@ impl TableReader {
         let mut map = serializer.serialize_map(None)?;
         for at in stored {
             let field = &self.fields[at];
-            if self.number_columns.contains(&at) {
+            if self.is_null(&record, at) {
+                map.serialize_entry(field, RawValue::NULL)?;
+            } else if self.number_columns.contains(&at) {
                 map.serialize_entry(field, number(field, cells[at].trim())?)?;
             } else {
                 map.serialize_entry(field, cells[at])?;
@@ -137,6 +176,10 @@ fn number<'a>(column: &str, cell: &'a str) -> Result<&'a RawValue, RowError> {
     if cell.is_empty() {
         return Ok(RawValue::NULL);
     }
+    if !cell.contains(|character: char| character.is_ascii_digit()) {
+        return Err(RowError::MayBeNull { column: excerpt(column), cell: excerpt(cell) });
+    }
+
     let number = serde_json::from_str(cell).ok().filter(|_| cell.parse().is_ok_and(f64::is_finite));
     number.ok_or_else(|| RowError::NotNumber { column: excerpt(column), cell: excerpt(cell) })
 }
@@ -169,16 +212,19 @@ fn field_names(columns: &[String]) -> Vec<String> {
     columns.iter().enumerate().map(field).collect()
 }
 
-/// Returns whether every cell appears in `text` either plainly or quoted as in RFC 4180. The `csv` crate accepts any
-/// input, so it would silently drop misplaced quotes and merge the rows after an unclosed one.
-fn is_well_quoted(text: &str, cells: &[&str]) -> bool {
-    let rest = cells.iter().try_fold(text, |rest, cell| {
+/// Returns whether each cell is quoted, or `None` unless all appear in `text` either plainly or quoted as in RFC 4180. The
+/// `csv` crate accepts any input, so it would silently drop misplaced quotes and merge the rows after an unclosed one.
+fn find_quoted(text: &str, cells: &[&str]) -> Option<Vec<bool>> {
+    let mut quoted = Vec::with_capacity(cells.len());
+    let mut rest = text;
+    for cell in cells {
+        quoted.push(rest.starts_with('"'));
         let after = match rest.strip_prefix('"') {
-            Some(quoted) => quoted.strip_prefix(&cell.replace('"', "\"\""))?.strip_prefix('"')?,
+            Some(inner) => inner.strip_prefix(&cell.replace('"', "\"\""))?.strip_prefix('"')?,
             None if cell.trim_start().starts_with('"') => return None,
             None => rest.strip_prefix(cell)?,
         };
-        Some(after.get(1..).unwrap_or_default())
-    });
-    rest.is_some()
+        rest = after.get(1..).unwrap_or_default();
+    }
+    Some(quoted)
 }
