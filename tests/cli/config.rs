@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use crate::support::process::{quorate, stderr, stdout};
+use crate::support::ports::free_base;
+use crate::support::process::{Process, quorate, stderr, stdout};
 
 #[test]
 fn a_configuration_is_checked_without_starting_anything() {
@@ -54,4 +55,42 @@ fn config_show_prints_origins_and_hides_secrets() {
     assert_eq!(again.status.code(), Some(0), "{}", stderr(&again));
     let documented = quorate(["config", "default"]).output().unwrap();
     assert_eq!(stdout(&documented), include_str!("../../config/quorate.toml"));
+}
+
+#[test]
+fn a_list_is_a_toml_array_or_has_commas() {
+    let show = |list: &str| quorate(["config", "show", "--set", &format!("node.seeds={list}")]).output().unwrap();
+    for list in [r#"["[::1]:7402", "b:7402"]"#, "[ '[::1]:7402','b:7402', ]", "[::1]:7402,b:7402"] {
+        let shown = show(list);
+        assert!(stdout(&shown).contains(r#"seeds = ["[::1]:7402", "b:7402"]"#), "{list}: {}", stderr(&shown));
+    }
+    assert!(stdout(&show("[]")).contains("seeds = []"));
+
+    // The first is what remains of an array that the shell has unquoted.
+    for list in ["[a:7402,b:7402]", "[7402]", r#"["a:7402""#] {
+        let refusal = stderr(&show(list));
+        assert!(refusal.contains("node.seeds: must be a TOML array of strings"), "{list}: {refusal}");
+    }
+}
+
+#[tokio::test]
+async fn dev_applies_settings_to_every_node() {
+    let base = free_base();
+    let dev = |setting: &str| quorate(["dev", "--nodes", "2", "--base-port", &base.to_string(), "--set", setting]);
+    for (setting, cause) in [("node.wieght=1", "did you mean node.weight?"), ("node.name=x", "cannot change node.name")]
+    {
+        let refused = dev(setting).output().unwrap();
+        assert!(refused.status.code() == Some(2) && stderr(&refused).contains(cause), "{}", stderr(&refused));
+    }
+
+    let _dev = Process::start(dev(r#"node.access.allowed_origins=["http://localhost:5173"]"#), "quorate where");
+    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    for (port, origin, status) in [
+        (base, "http://localhost:5173", 204),
+        (base + 10, "http://localhost:5173", 204),
+        (base, "http://localhost:1", 403),
+    ] {
+        let put = http.put(format!("http://127.0.0.1:{port}/v1/kv/b/{port}?timeout=30s")).header("origin", origin);
+        assert_eq!(put.body("v").send().await.unwrap().status(), status, "{origin}");
+    }
 }

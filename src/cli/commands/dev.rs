@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::cli::config::{LogFormat, LogSettings, ResolvedSettings, Settings};
+use crate::cli::config::{LogFormat, LogSettings, ResolvedSettings, Settings, SettingsError};
 use crate::cli::daemon::hosts::{NodeAction, SharedProcess};
 use crate::cli::daemon::logs::Logs;
 use crate::cli::daemon::running::{RunningNode, has_durable_storage};
@@ -23,6 +23,19 @@ use crate::platform::env::join::join_all;
 const NODE_ACTION_CAPACITY: usize = 64;
 /// Maximum time to wait for the local cluster to bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The settings that differ between the nodes, so that `--set` cannot give them.
+const PER_NODE_SETTINGS: [&str; 10] = [
+    "node.name",
+    "node.data_dir",
+    "node.region",
+    "node.seeds",
+    "node.client_listen",
+    "node.admin_listen",
+    "node.peer_listen",
+    "node.redis_listen",
+    "node.advertise",
+    "node.advertise_client",
+];
 
 /// A temporary directory that is deleted on drop.
 pub(super) struct ScratchDir(PathBuf);
@@ -66,7 +79,20 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
             return Err(Failure::new(Exit::Usage, format!("--wan: {error}"), "list each pair of the --regions once"));
         }
     }
-    Logs::start(&LogSettings { filter: "warn".into(), format: LogFormat::Text }, "dev")?;
+    if let Some((key, _)) = args.settings.iter().find(|(key, _)| PER_NODE_SETTINGS.contains(&key.as_str())) {
+        let text = format!("--set cannot change {key}, which `quorate dev` chooses for each node");
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            "use --base-port, --data-dir or --regions, or run `quorate server`",
+        ));
+    }
+
+    // The nodes share one log.
+    let mut shared =
+        Settings { log: LogSettings { filter: "warn".into(), format: LogFormat::Text }, ..Settings::default() };
+    shared.apply_flags(&args.settings).map_err(usage_failure)?;
+    Logs::start(&shared.log, "dev")?;
     let mut signals = Signals::for_terminal()?;
     let last = u32::from(args.base_port) + 10 * u32::from(args.nodes - 1) + 3;
     if last > u32::from(u16::MAX) {
@@ -220,11 +246,19 @@ fn node_settings(
     if let Some(regions) = &args.regions {
         settings.config.node.region = regions.region_of(node.into()).to_string();
     }
-    settings.options_mut().cache.allowed_origins.clone_from(&args.allow_origin);
     settings.options_mut().redis.listen = Some(address(3));
-    settings.options_mut().staleness_sample = args.staleness_sample.unwrap_or_default();
     settings.config.node.seeds = if args.nodes > 1 { seeds.to_vec() } else { Vec::new() };
-    settings.resolve().map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))
+
+    settings.apply_flags(&args.settings).map_err(usage_failure)?;
+    settings.options_mut().cache.allowed_origins.extend_from_slice(&args.allow_origin);
+    if let Some(rate) = args.staleness_sample {
+        settings.options_mut().staleness_sample = rate;
+    }
+    settings.resolve().map_err(usage_failure)
+}
+
+fn usage_failure(error: SettingsError) -> Failure {
+    Failure::new(Exit::Usage, error.to_string(), "")
 }
 
 fn welcome(args: &DevArgs) -> String {

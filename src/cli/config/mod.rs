@@ -91,10 +91,13 @@ impl Settings {
             let value = value.into_string().map_err(|_| SettingsError(format!("{name}: is not UTF-8")))?;
             settings.set(&key.replace("__", ".").to_lowercase(), &RawValue::Text(value), name)?;
         }
-        for (key, value) in flags {
-            settings.set(key, &RawValue::Text(value.clone()), "the command line")?;
-        }
+        settings.apply_flags(flags)?;
         Ok(settings)
+    }
+
+    /// Applies (key, value) pairs from the command line.
+    pub(super) fn apply_flags(&mut self, flags: &[(String, String)]) -> Result<(), SettingsError> {
+        flags.iter().try_for_each(|(key, value)| self.set(key, &RawValue::Text(value.clone()), "the command line"))
     }
 
     /// Applies the contents of a TOML file. `origin` names the file in error messages.

@@ -62,9 +62,7 @@ fn to_toml_value(given: &RawValue, like: Option<&Value>) -> Value {
             text.parse().map_or_else(|_| Value::String(text.clone()), Value::Integer)
         }
         (RawValue::Text(text), Some(Value::Boolean(_))) => Value::Boolean(text == "true"),
-        (RawValue::Text(text), Some(Value::Array(_))) => {
-            list(text.split(',').map(str::trim).filter(|item| !item.is_empty()))
-        }
+        (RawValue::Text(_), Some(Value::Array(_))) => list(given.list().unwrap_or_default().iter().map(String::as_str)),
         (RawValue::Text(text), _) => Value::String(text.clone()),
         (RawValue::Number(number), _) => Value::Integer(*number),
         (RawValue::Switch(on), _) => Value::Boolean(*on),

@@ -17,6 +17,8 @@ use crate::protocol::types::parse::{self, ParseError};
 pub(super) enum ValueError {
     #[error("must be {expected}, got {got}")]
     Unexpected { expected: String, got: String },
+    #[error(r#"must be a TOML array of strings, got {0}; quote it for the shell, as in '["a", "b"]', or write a,b"#)]
+    Array(String),
     #[error("must be a path, as a non-empty string")]
     Path,
     #[error("must be a consistency level: {0}")]
@@ -103,9 +105,17 @@ impl RawValue {
         Ok(log_filter::normalize(&self.text()?))
     }
 
+    /// Parses a list. As text, it is a TOML array or has commas between its items.
     pub(super) fn list(&self) -> Result<Vec<String>, ValueError> {
         match self {
             Self::List(items) => Ok(items.clone()),
+            Self::Text(text) if is_array(text) => {
+                let table = toml::from_str::<toml::Table>(&format!("list = {text}")).ok();
+                match table.as_ref().and_then(|table| table.get("list")).map(Self::from_toml) {
+                    Some(Self::List(items)) => Ok(items),
+                    _ => Err(ValueError::Array(text.clone())),
+                }
+            }
             Self::Text(text) => {
                 Ok(text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect())
             }
@@ -160,6 +170,12 @@ impl RawValue {
     pub(super) fn one_of<T: Copy>(&self, words: &[(&str, T)]) -> Result<T, ValueError> {
         Ok(parse::one_of(&self.as_typed(), words)?)
     }
+}
+
+/// Returns whether `text` is meant as an array. An address such as `[::1]:7402` also starts with a bracket.
+fn is_array(text: &str) -> bool {
+    let Some(rest) = text.trim().strip_prefix('[') else { return false };
+    rest.ends_with(']') || rest.trim_start().starts_with(['"', '\''])
 }
 
 #[cfg(test)]

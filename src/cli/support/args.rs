@@ -181,6 +181,9 @@ pub(crate) struct DevArgs {
     /// Keep the data in this directory instead of a temporary one.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// Override a setting on every node, such as node.access.allowed_origins=http://localhost:5173 for a browser application.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) settings: Vec<(String, String)>,
 }
 
 #[derive(Args, Debug)]
