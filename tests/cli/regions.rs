@@ -45,7 +45,9 @@ fn region_outage_is_visible_and_both_sides_keep_serving() {
     expect_exit(0, eu, &["fault", "cut", "us"]);
     wait_for_us(eu, "us is down", |us| us["state"] == "down" && us["rtt_us"].is_null());
     let refused = stderr(&expect_exit(4, eu, &["get", "b", "k"]));
-    assert!(refused.contains("region us is missing 2 of 2 replicas; use local_quorum"), "{refused}");
+    let words = refused.split_whitespace().collect::<Vec<_>>().join(" ");
+    let advice = "to rely on region eu alone, read with r=local_quorum and write with w=local_quorum";
+    assert!(words.contains(&format!("region us is missing 2 of 2 replicas; {advice}")), "{refused}");
     expect_exit(0, eu, &["put", "b", "eu", "from eu", "-w", "local_quorum"]);
     expect_exit(0, us, &["put", "b", "us", "from us", "-w", "local_quorum"]);
     wait_for_us(eu, "hints are pending", |us| us["backlog"].as_u64() >= Some(2));

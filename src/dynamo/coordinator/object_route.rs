@@ -95,7 +95,7 @@ impl ObjectRoute {
         // Another level does not help a session whose version is unreachable.
         if error.code != ErrorCode::SessionUnmet {
             let failed = |owner| states.iter().any(|(store, state)| *store == owner && !HEALTHY_STATES.contains(state));
-            error.detail += &missing_regions::describe(self.regions(), &self.route.home, failed);
+            error.detail += &missing_regions::describe(self.regions(), &self.route.home, self.kind(), failed);
         }
         let report =
             |(store, state): (StoreId, &str)| ReplicaReport { node: self.name(store), state: state.to_owned() };
