@@ -60,7 +60,7 @@ fn follow(operation: &Value, answer: &raw_http::Response, known: &mut BTreeMap<S
                 next.parameters.insert(name.clone(), value);
             }
         }
-        for (member, from) in link["requestBody"].as_object().into_iter().flatten() {
+        for (member, from) in link["x-request-body"].as_object().into_iter().flatten() {
             next.body.insert(member.clone(), read(from).unwrap());
         }
     }
@@ -111,6 +111,38 @@ fn openapi_ids_are_unique_and_references_resolve() {
             let target = whole.pointer(reference.strip_prefix('#').unwrap());
             assert!(target.is_some(), "{reference} is nowhere in the document of {table}");
         }
+    }
+}
+
+/// Collects the places of the forms that break client generators. `scripts/test generated-clients` runs those.
+fn find_unsupported_forms(value: &Value, place: &str, found: &mut Vec<String>) {
+    let is_field = place.rsplit('/').nth(1) == Some("properties");
+    let is_schema = is_field || ["/items", "/additionalProperties", "/schema"].iter().any(|end| place.ends_with(end));
+    let is_binary = |form: &Value| form["schema"]["format"] == "binary";
+    let forms = [
+        ("the schema true", is_schema && *value == true),
+        ("a oneOf of constants", value["oneOf"][0].get("const").is_some()),
+        ("an allOf", value.get("allOf").is_some()),
+        ("a link with an object as its body", place.contains("/links/") && value["requestBody"].is_object()),
+        ("bytes that are not binary", place.ends_with("/application/octet-stream") && !is_binary(value)),
+        ("only */* for bytes", value.get("*/*").is_some() && !is_binary(&value["application/octet-stream"])),
+    ];
+    found.extend(forms.iter().filter(|(_, is_present)| *is_present).map(|(form, _)| format!("{place}: {form}")));
+
+    for (name, member) in value.as_object().into_iter().flatten() {
+        find_unsupported_forms(member, &format!("{place}/{name}"), found);
+    }
+    for item in value.as_array().into_iter().flatten() {
+        find_unsupported_forms(item, &format!("{place}/-"), found);
+    }
+}
+
+#[test]
+fn openapi_has_no_form_that_breaks_client_generators() {
+    for Document { whole, table } in documents() {
+        let mut found = Vec::new();
+        find_unsupported_forms(whole, "", &mut found);
+        assert!(found.is_empty(), "in the document of {table}: {found:#?}");
     }
 }
 

@@ -73,7 +73,8 @@ fn settings_reference_is_up_to_date() {
         variables and flags. `--set KEY=VALUE` works for every setting. All values are validated before the server starts. An\n\
         unknown key is an error that suggests the closest valid key.\n\n\
         Values include their unit: durations `\"250ms\"`, `\"2s\"`, `\"10m\"`, `\"3h\"`; sizes `\"4KiB\"`, `\"1MiB\"`, `\"1GiB\"` (powers\n\
-        of 1,024). Addresses are `\"host:port\"`. In environment variables, lists are comma-separated.\n\n\
+        of 1,024). Addresses are `\"host:port\"`. In `--set` and environment variables, a list is comma-separated or a TOML\n\
+        array, as in `--set 'node.seeds=[\"a:7402\", \"b:7402\"]'`.\n\n\
         A running node reloads the settings marked `[SIGHUP]` when it receives that signal, and rereads the cluster secret\n\
         and admin token files. Other settings need a restart; on SIGHUP the node logs those that have changed.\n";
     let mut count = 0;
@@ -247,10 +248,10 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
         }
         "codes" => {
             let mut table = "| code | status | meaning |\n|---|---|---|\n".to_owned();
-            for code in documents[0]["components"]["schemas"]["Code"]["oneOf"].as_array().unwrap() {
-                let name = text(&code["const"]);
-                let description = text(&code["description"]);
-                table += &format!("| `{name}` | {} | {description} |\n", code["x-status"]);
+            let codes = &documents[0]["components"]["schemas"]["Code"];
+            for (at, name) in codes["enum"].as_array().unwrap().iter().enumerate() {
+                let description = text(&codes["x-enum-descriptions"][at]);
+                table += &format!("| `{}` | {} | {description} |\n", text(name), codes["x-statuses"][at]);
             }
             table
         }

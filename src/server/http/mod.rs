@@ -41,6 +41,7 @@ mod negotiation;
 pub mod openapi;
 mod option_headers;
 mod params;
+mod plain_schemas;
 mod problem;
 mod range_delete;
 mod replicas;

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::codes::{self, Code, of};
 use super::fields::{self, FieldSpec};
 use super::route_table::{BodyFormat, Endpoint, Success, Verb};
-use super::{admin, client_table};
+use super::{admin, client_table, plain_schemas};
 use crate::kv::wire::{Envelope, PROBLEM_TYPE, ProblemDocument};
 use crate::kv::{ErrorCode, ErrorReason};
 use crate::server::listener::access::Requirement;
@@ -127,14 +127,14 @@ impl Schemas {
     fn take(mut self) -> Map<String, Value> {
         let mut all = self.requests.take_definitions(true);
         all.extend(self.responses.take_definitions(true));
-        let code = |code: Code| json!({"const": code.name, "title": code.title, "description": code.description, "x-status": code.status.as_u16()});
-        let codes: Vec<Value> = codes::all().into_iter().map(code).collect();
-        all.insert("Code".to_owned(), json!({"type": "string", "oneOf": codes}));
+        all.values_mut().for_each(plain_schemas::simplify);
+        all.insert("Code".to_owned(), code_schema());
         if let Some(entry) = all.get_mut("ExplainedReplica") {
             entry["properties"]["region"] = json!({"type": "string", "description": "The node's region."});
         }
         if let Some(entry) = all.get_mut("ProblemDocument") {
-            entry["properties"]["code"]["$ref"] = "#/components/schemas/Code".into();
+            let description = entry["properties"]["code"]["description"].take();
+            entry["properties"]["code"] = json!({"$ref": "#/components/schemas/Code", "description": description});
             entry["properties"]["reason"] = json!({
                 "type": "string",
                 "description": "Specific cause, for some errors that share a code. Later releases may add reasons.",
@@ -211,7 +211,8 @@ impl Schemas {
                 link.with.iter().map(|(name, from)| ((*name).to_owned(), (*from).into())).collect();
             let mut entry = json!({"operationId": link.to, "parameters": parameters});
             if let Some((member, from)) = link.body {
-                entry["requestBody"] = json!({member: from});
+                // openapi-generator rejects a document in which a link's `requestBody` is an object.
+                entry["x-request-body"] = json!({member: from});
             }
             (link.to.to_owned(), entry)
         });
@@ -227,14 +228,16 @@ impl Schemas {
         let description: Vec<String> =
             codes.iter().map(|code| format!("`{}`: {}", code.name, code.description)).collect();
         let names: Vec<&str> = codes.iter().map(|code| code.name).collect();
-        let problem = self.responses.subschema_for::<ProblemDocument>();
-        let mut schema =
-            json!({"allOf": [problem, {"properties": {"code": {"enum": names}, "status": {"const": status}}}]});
+        let mut narrowed = json!({"properties": {"code": {"enum": names}, "status": {"const": status}}});
         if codes.contains(&codes::SIBLINGS) {
             let envelope = self.responses.subschema_for::<Envelope>();
-            schema["allOf"][1]["if"] = json!({"properties": {"code": {"const": codes::SIBLINGS.name}}});
-            schema["allOf"][1]["then"] = json!(envelope);
+            narrowed["if"] = json!({"properties": {"code": {"const": codes::SIBLINGS.name}}});
+            narrowed["then"] = json!(envelope);
         }
+        // Every problem has a code, so this means the same as `allOf`. From that, generators would make a type for each
+        // response, or none.
+        let mut schema = json!(self.responses.subschema_for::<ProblemDocument>());
+        schema["dependentSchemas"] = json!({"code": narrowed});
         let own =
             fields::ERROR_RESPONSE_HEADERS.iter().filter(|(candidate, _)| *candidate == status).map(|(_, field)| field);
         // These two errors carry the same object headers as a successful read.
@@ -246,6 +249,19 @@ impl Schemas {
             "content": {PROBLEM_TYPE: {"schema": schema}},
         })
     }
+}
+
+/// Returns the schema of error codes. Its lists have one item for each code.
+fn code_schema() -> Value {
+    let codes = codes::all();
+    let list = |item: fn(&Code) -> Value| codes.iter().map(item).collect::<Value>();
+    json!({
+        "type": "string",
+        "enum": list(|code| code.name.into()),
+        "x-enum-descriptions": list(|code| code.description.into()),
+        "x-titles": list(|code| code.title.into()),
+        "x-statuses": list(|code| code.status.as_u16().into()),
+    })
 }
 
 fn headers<'a>(specs: impl Iterator<Item = &'a FieldSpec>) -> Map<String, Value> {

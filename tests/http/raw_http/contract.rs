@@ -86,8 +86,8 @@ pub(crate) fn check(request: &[u8], response: &Response) {
          {table}"
     );
     if problem {
-        let codes =
-            &documented["content"]["application/problem+json"]["schema"]["allOf"][1]["properties"]["code"]["enum"];
+        let schema = &documented["content"]["application/problem+json"]["schema"];
+        let codes = &schema["dependentSchemas"]["code"]["properties"]["code"]["enum"];
         let known = codes.as_array().is_some_and(|codes| codes.iter().any(|candidate| *candidate == code));
         assert!(known, "{line}: {status} {code} is in no document: name it in `problems` of {id} in {table}");
     } else if let (Some(media_type), Some(content)) =
