@@ -241,7 +241,7 @@ pub(super) async fn send(
     }
     match url.query() {
         Some("") => url.set_query(None),
-        // The URL library writes a space as `+`, which a node refuses as ambiguous.
+        // The URL library writes a space as `+`, which a range delete and releases before 0.8.0 refuse.
         Some(query) if query.contains('+') => url.set_query(Some(&query.replace('+', "%20"))),
         _ => {}
     }

@@ -125,7 +125,8 @@ impl ListCursor {
         let key = bytes.slice(1 + CHECKSUM_LEN..);
         if bytes[1..=CHECKSUM_LEN] != checksum(bucket, prefix, &key) {
             return Err(refused(
-                "this cursor is for another bucket, prefix or direction; use the same ones as for the previous page",
+                "this cursor is for another bucket, prefix, delimiter or direction; use the same ones as for the \
+                 previous page",
             ));
         }
         Ok(key)

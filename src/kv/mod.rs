@@ -36,6 +36,7 @@ mod elements;
 pub(crate) mod ensure;
 mod error;
 pub(crate) mod expiry;
+pub(crate) mod folders;
 mod forward;
 mod handle;
 pub(crate) mod index;
@@ -323,7 +324,8 @@ pub trait Kv: Send + Sync {
     /// Returns one page of a bucket's keys. Use [`Pages`] to iterate over all pages.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>>;
 
-    /// Like [`list`](Self::list), between bounds, in reverse or by a secondary index. Values come with their contexts.
+    /// Like [`list`](Self::list), between bounds, in reverse, by a secondary index or with folders. Values come with
+    /// their contexts.
     ///
     /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps. Set
     /// [`ListOptions::r`], which defaults to `one`, to `quorum` for it to have every acknowledged write.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
-use crate::protocol::types::{Bucket, ListRange, PageSize};
+use crate::protocol::types::{Bucket, Key, ListRange, PageSize};
 
 /// A page of up to this many keys of one group or index can end at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
 pub(crate) const FEW_KEYS: usize = 100;
@@ -40,6 +40,8 @@ impl RangeKey {
 pub struct RangePage {
     /// The keys, in the range's order.
     pub keys: Vec<RangeKey>,
+    /// With a [delimiter](ListRange::with_delimiter), the folders, in the same order. Each ends with the delimiter.
+    pub folders: Vec<Key>,
     /// Cursor for the next page, or `None` on the last. A page can be short or empty and still have one.
     pub cursor: Option<ListCursor>,
     /// Partitions that could not be read. A query or a range within one group has none: it fails instead.
@@ -61,6 +63,7 @@ impl From<KeyPage> for RangePage {
     fn from(KeyPage { keys, cursor, gaps, layout }: KeyPage) -> Self {
         Self {
             keys: keys.into_iter().map(|view| RangeKey { view, context: None, term: None }).collect(),
+            folders: Vec::new(),
             cursor,
             gaps,
             layout,
@@ -69,20 +72,29 @@ impl From<KeyPage> for RangePage {
 }
 
 impl From<RangePage> for KeyPage {
-    fn from(RangePage { keys, cursor, gaps, layout }: RangePage) -> Self {
+    fn from(RangePage { keys, cursor, gaps, layout, .. }: RangePage) -> Self {
         Self { keys: keys.into_iter().map(|key| key.view).collect(), cursor, gaps, layout }
     }
 }
 
 impl ListRange {
-    /// Validates the bounds.
+    /// Validates the bounds and the delimiter.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
-        for (name, bound) in [("start", Some(&self.start)), ("end", self.end.as_ref())] {
+        for (name, bound) in
+            [("start", Some(&self.start)), ("end", self.end.as_ref()), ("delimiter", self.delimiter.as_ref())]
+        {
             if let Some(bound) = bound.filter(|bound| bound.len() > MAX_PREFIX_BYTES) {
                 return refused(format!("{name} must be at most {MAX_PREFIX_BYTES} bytes, got {}", bound.len()));
             }
         }
+        if self.delimiter.as_ref().is_some_and(Bytes::is_empty) {
+            return refused("delimiter is empty; omit it to list all keys".to_owned());
+        }
+        if self.delimiter.is_some() && self.index.is_some() {
+            return refused("the rows of an index have no folders; remove delimiter or index".to_owned());
+        }
+
         match &self.end {
             Some(end) if *end < self.start => refused(format!(
                 "start \"{}\" is above end \"{}\"; start is the lower bound, also with reverse",
@@ -118,7 +130,7 @@ impl ListRange {
     }
 
     /// Returns what a cursor is bound to. Used in the other direction, it would repeat the keys that it has passed.
-    fn cursor_scope(&self, prefix: &[u8]) -> Vec<u8> {
+    pub(super) fn cursor_scope(&self, prefix: &[u8]) -> Vec<u8> {
         [prefix, if self.reverse { b"\xFFreverse" } else { b"" }].concat()
     }
 }

@@ -21,6 +21,7 @@ mod lab;
 mod lab_regions;
 mod layouts;
 mod linearizable;
+mod listings;
 #[cfg(target_os = "linux")]
 mod lock;
 mod manual;

@@ -145,7 +145,6 @@ async fn check_routes(cluster: &Cluster) {
         ("below=1", "below needs the parameter index"),
         ("index=", "invalid index name"),
         ("index=i&eq=open", "double quotes"),
-        ("index=i&prefix=a+b", "a + in prefix"),
         ("index=i&begins_with=1", "must be a string"),
         ("index=i&below=1&through=1", "give only one"),
         ("through=1", "through needs the parameter index"),

@@ -100,7 +100,7 @@ async fn pages_follow_each_other_in_byte_order() {
     let rest = server.get(&format!("?prefix_b64=Yi8&cursor={cursor}")).await.json();
     assert_eq!((names(&rest["keys"]), &rest["cursor"]), (vec!["b/3".to_owned()], &Value::Null));
     let elsewhere = [format!("?cursor={cursor}"), format!("?prefix=c&cursor={cursor}")];
-    let invalid = ["?cursor=x", "?limit=10001", "?w=1", "?prefix=two+words", "?prefix=b#1"];
+    let invalid = ["?cursor=x", "?limit=10001", "?w=1", "?prefix=b#1"];
     for invalid in elsewhere.iter().map(String::as_str).chain(invalid) {
         let refused = server.get(invalid).await;
         assert_eq!((refused.status, refused.problem().as_str()), (400, "bad_parameter"), "{invalid}");
@@ -195,7 +195,6 @@ async fn ranges_have_bounds_and_a_direction_in_pages_and_streams() {
     let refusals = [
         (format!("?cursor={cursor}"), "direction"),
         ("?start=c&end=b&reverse=1".to_owned(), "start is the lower bound"),
-        ("?end=a+b".to_owned(), "a + in end"),
         ("?start=a&start_b64=YQ".to_owned(), "given twice"),
         (format!("?start={}", "k".repeat(1025)), "at most 1024 bytes"),
     ];
@@ -233,7 +232,8 @@ async fn compact_listing_has_each_key_and_value_once() {
 
 #[tokio::test]
 async fn bounds_are_percent_decoded_once() {
-    let server = Server::with(&[b"%41", b"+", b"A", b"\xFF"]).await;
+    let server = Server::with(&[b" ", b"%41", b"+", b"A", b"\xFF"]).await;
+    assert_eq!(names(&server.get("?prefix=+").await.json()["keys"]), [" "]);
     assert_eq!(names(&server.get("?start=%2541&end=%2B").await.json()["keys"]), ["%41"]);
     assert_eq!(names(&server.get("?start=%2B&end=%FF").await.json()["keys"]), ["+", "A"]);
 }

@@ -16,6 +16,8 @@ mod cluster;
 mod console;
 #[cfg(feature = "client")]
 mod expiry;
+#[cfg(feature = "client")]
+mod folders;
 mod index;
 #[cfg(feature = "client")]
 mod indexes;

@@ -65,7 +65,9 @@ async fn check_pages(cluster: &Cluster, kv: &Arc<dyn Kv>) {
     for key in ["a1", "a2", "a3", "b1", "b2", "b3", "b4"] {
         open(kv, "b").put(key, "v").await.unwrap();
     }
-    for query in ["", "prefix=", "start=&end=", "start=%00", "end=%FF%FF", "prefix=a&index=i", "prefix=a&w=9"] {
+    for query in
+        ["", "prefix=", "start=&end=", "start=%00", "end=%FF%FF", "prefix=a&index=i", "prefix=a&w=9", "prefix=a+b"]
+    {
         assert_eq!(delete(query).await["code"], "bad_parameter", "{query}");
     }
     let conditional = cluster.send(0, "DELETE", "/v1/buckets/b/keys?prefix=a", &[("If-Match", "*")], b"").await;

@@ -1,6 +1,7 @@
 //! `quorate keys`: streams the keys of a bucket, one page at a time.
 
 use std::io::{IsTerminal, Write};
+use std::iter::once;
 
 use clap::Args;
 use comfy_table::Cell;
@@ -14,11 +15,12 @@ use crate::cli::support::object_io::preview;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, print_if_open, table};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
+use crate::kv::folders::Listed;
 use crate::kv::wire::KeyDocument;
-use crate::kv::wire::range::RangeKeyDocument;
-use crate::kv::{GapsSeen, KeyGap, KeyView, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangeKey};
+use crate::kv::wire::range::{FolderDocument, RangeKeyDocument};
+use crate::kv::{GapsSeen, KeyGap, KeyView, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS};
 use crate::protocol::quorum::Level;
-use crate::protocol::types::escape;
+use crate::protocol::types::{Key, escape};
 
 pub(super) const KEYS: &str = "\
 Prints one key per line, in byte order, with control characters escaped; -o json is unambiguous and prints one JSON
@@ -35,6 +37,7 @@ Examples:
   quorate keys carts --start DE --end FR                  from DE up to, but not including, FR
   quorate keys carts --count
   quorate ls carts/JP/                                    the same as --prefix JP/
+  quorate ls files/docs/ --delimiter /                    the keys and folders directly in docs/
   quorate keys carts --values -o json                     each key with its siblings' values
   quorate keys carts -r quorum                            merge the keys of a quorum of replicas
   quorate keys orders --index by-status --eq open --reverse --limit 20
@@ -59,6 +62,9 @@ pub(super) struct KeysArgs {
     /// List only the keys below this one, also with --reverse.
     #[arg(long, value_name = "KEY", requires = "bucket")]
     end: Option<String>,
+    /// Print one folder in place of the keys that agree up to the first TEXT after the prefix.
+    #[arg(long, value_name = "TEXT", requires = "bucket", allow_hyphen_values = true)]
+    delimiter: Option<String>,
     #[command(flatten)]
     query: QueryArgs,
     /// List the highest key or term first.
@@ -98,6 +104,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         index: args.query.parse()?.map(Box::new),
         start: args.start.unwrap_or_default().into(),
         end: args.end.map(Into::into),
+        delimiter: args.delimiter.map(Into::into),
         reverse: args.reverse,
         ..ListRange::default()
     };
@@ -114,10 +121,11 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let mut gaps = GapsSeen::default();
     while left > 0 {
         let page = client.fetch_page(&bucket, &range, &options, args.r).await;
-        let page = page.map_err(|error| args.query.failure(&error))?;
-        let listed = page.keys.len();
+        let mut page = page.map_err(|error| args.query.failure(&error))?;
+        let listed = page.entry_count();
         count += listed;
-        if !args.count && !print_if_open(&render_range(page.keys, args.connection.output, args.raw)?)? {
+        if !args.count && !print_if_open(&render_range(&page.take_entries(&range), args.connection.output, args.raw)?)?
+        {
             return Ok(());
         }
         gaps.add(&page.gaps);
@@ -162,13 +170,44 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
     print(list.buckets.iter().map(line).collect::<String>().as_bytes())
 }
 
-/// Like [`render_page`], with each key's term, and its context in JSON.
-fn render_range(keys: Vec<RangeKey>, output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+/// Like [`render_page`], with folders, each key's term, and its context in JSON.
+fn render_range(entries: &[Listed], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
     if output == Some(Format::Json) {
-        return json_lines(keys.iter().map(RangeKeyDocument::from));
+        let line = |entry: &Listed| match entry {
+            Listed::Key(key) => json_lines(once(RangeKeyDocument::from(key))),
+            Listed::Folder(folder) => json_lines(once(FolderDocument::from(folder))),
+        };
+        return Ok(entries.iter().map(line).collect::<Result<Vec<_>, _>>()?.concat());
     }
-    let terms: Vec<_> = keys.iter().map_while(|key| key.term.as_ref()).map(|term| json!(term).to_string()).collect();
-    render_rows(&keys.into_iter().map(|key| key.view).collect::<Vec<_>>(), &terms, output, raw)
+
+    Ok(render_rows(&entries.iter().map(Row::from).collect::<Vec<_>>(), output, raw))
+}
+
+/// A line of text output.
+struct Row<'a> {
+    name: &'a Key,
+    /// `None` for a folder.
+    view: Option<&'a KeyView>,
+    /// Only a query has terms.
+    term: Option<String>,
+}
+
+impl<'a> From<&'a Listed> for Row<'a> {
+    fn from(entry: &'a Listed) -> Self {
+        let name = entry.name();
+        match entry {
+            Listed::Key(key) => {
+                Self { name, view: Some(&key.view), term: key.term.as_ref().map(|term| json!(term).to_string()) }
+            }
+            Listed::Folder(_) => Self { name, view: None, term: None },
+        }
+    }
+}
+
+impl Row<'_> {
+    fn with_values(&self) -> Option<&KeyView> {
+        self.view.filter(|view| view.values.is_some())
+    }
 }
 
 fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<Vec<u8>, Failure> {
@@ -183,43 +222,49 @@ fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<
 
 /// Formats one page of keys for stdout.
 pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
-    render_rows(keys, &[], output, raw)
+    if output == Some(Format::Json) {
+        return json_lines(keys.iter().map(KeyDocument::from));
+    }
+
+    let rows: Vec<Row<'_>> = keys.iter().map(|view| Row { name: &view.key, view: Some(view), term: None }).collect();
+    Ok(render_rows(&rows, output, raw))
 }
 
-/// Formats keys with their `terms`, which only a query has.
-fn render_rows(keys: &[KeyView], terms: &[String], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+/// Formats rows as a table, or without a format as plain lines.
+fn render_rows(rows: &[Row<'_>], output: Option<Format>, raw: bool) -> Vec<u8> {
     let mut text = Vec::new();
     let is_terminal = std::io::stdout().is_terminal();
     let show: fn(&[u8]) -> String = if is_terminal { preview } else { escaped };
     match output {
-        Some(Format::Json) => return json_lines(keys.iter().map(KeyDocument::from)),
-        Some(format) if !keys.is_empty() => {
-            let row = |(at, key): (usize, &KeyView)| {
-                let mut row = vec![Cell::new(show(key.key.as_bytes())), Cell::new(key.siblings)];
-                row.extend(terms.get(at).map(Cell::new));
-                if format == Format::Wide {
-                    row.push(Cell::new(key.etag));
-                }
-                if key.values.is_some() {
-                    row.push(Cell::new(join_values(key, show)));
-                }
-                row
-            };
+        Some(format) if !rows.is_empty() => {
             let mut header = vec!["KEY", "SIBLINGS"];
-            header.extend(terms.first().map(|_| "TERM"));
+            header.extend(rows[0].term.as_ref().map(|_| "TERM"));
             if format == Format::Wide {
                 header.push("ETAG");
             }
-            if keys[0].values.is_some() {
+            if rows.iter().any(|row| row.with_values().is_some()) {
                 header.push("VALUE");
             }
-            let rows = keys.iter().enumerate().map(row).collect();
-            text.extend_from_slice(table(&header, rows, OutputStyle::stdout()).as_bytes());
+
+            let cells = |row: &Row<'_>| {
+                let mut cells = vec![Cell::new(show(row.name.as_bytes()))];
+                if let Some(key) = row.view {
+                    cells.push(Cell::new(key.siblings));
+                    cells.extend(row.term.as_ref().map(Cell::new));
+                    if format == Format::Wide {
+                        cells.push(Cell::new(key.etag));
+                    }
+                    cells.extend(row.with_values().map(|key| Cell::new(join_values(key, show))));
+                }
+                cells.resize(header.len(), Cell::new("-"));
+                cells
+            };
+            text.extend_from_slice(table(&header, rows.iter().map(cells).collect(), OutputStyle::stdout()).as_bytes());
         }
         Some(_) => {}
         None => {
-            for (at, key) in keys.iter().enumerate() {
-                for chunk in key.key.as_bytes().utf8_chunks() {
+            for row in rows {
+                for chunk in row.name.as_bytes().utf8_chunks() {
                     let valid = match (is_terminal, raw) {
                         (true, _) => escape::field(chunk.valid()),
                         (false, false) => escape::piped(chunk.valid()),
@@ -227,11 +272,11 @@ fn render_rows(keys: &[KeyView], terms: &[String], output: Option<Format>, raw: 
                     };
                     text.extend(valid.as_bytes().iter().chain(chunk.invalid()));
                 }
-                if let Some(term) = terms.get(at) {
+                if let Some(term) = &row.term {
                     text.push(b'\t');
                     text.extend(escape::piped(term).as_bytes());
                 }
-                if key.values.is_some() {
+                if let Some(key) = row.with_values() {
                     // Writing to a `Vec` cannot fail.
                     let _ = write!(text, "\t{}", join_values(key, show));
                 }
@@ -239,7 +284,7 @@ fn render_rows(keys: &[KeyView], terms: &[String], output: Option<Format>, raw: 
             }
         }
     }
-    Ok(text)
+    text
 }
 
 /// Joins each sibling's value into one line.
@@ -275,7 +320,7 @@ pub(super) fn gap_line(gap: &KeyGap) -> String {
 mod tests {
     use super::*;
     use crate::kv::{ETag, ReplicaReport};
-    use crate::protocol::types::{Digest, Key};
+    use crate::protocol::types::Digest;
 
     fn key(bytes: &[u8]) -> KeyView {
         let etag = ETag { digest: Digest([1; 16]), expired: 0 };

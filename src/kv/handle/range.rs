@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{BucketHandle, Codec, HandleError, is_single_replica, readable};
+use crate::kv::folders::Listed;
 use crate::kv::index::no_indexes_error;
 use crate::kv::range_delete::RangeDelete;
 use crate::kv::{
@@ -51,7 +52,7 @@ pub struct Scan<C = Bytes> {
     range: ListRange,
     left: usize,
     cursor: Option<ListCursor>,
-    page: VecDeque<RangeKey>,
+    page: VecDeque<Listed>,
     is_done: bool,
 }
 
@@ -148,6 +149,24 @@ impl<C> Scan<C> {
         self
     }
 
+    /// Returns one folder in place of the keys that agree up to the first `delimiter` after the prefix. A folder's name
+    /// ends with the delimiter. It has no value, so use [`keys`](Self::keys), [`page_of_keys`](Self::page_of_keys) or
+    /// [`count`](Self::count).
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let files = quorate::BucketHandle::new(quorate::MockKv::default(), "files")?;
+    /// files.put_many([("docs/a.txt", "a"), ("docs/old/b.txt", "b"), ("docs/old/c.txt", "c")]).await;
+    /// let names = files.scan("docs/").delimiter("/").keys().await?;
+    /// assert_eq!(names.len(), 2);
+    /// assert_eq!(names[1].as_bytes(), "docs/old/");
+    /// # Ok(()) }
+    /// ```
+    pub fn delimiter(mut self, delimiter: impl AsRef<[u8]>) -> Self {
+        self.range.delimiter = Some(Bytes::copy_from_slice(delimiter.as_ref()));
+        self
+    }
+
     /// Returns the highest key first. `start` is still the lower bound.
     pub const fn reverse(mut self) -> Self {
         self.range.reverse = true;
@@ -176,7 +195,7 @@ impl<C> Scan<C> {
         self.limit_to_page(size)?;
         let mut items = Vec::new();
         while let Some(listed) = self.next_listed(false).await? {
-            items.push(listed.view.key);
+            items.push(listed.name().clone());
         }
         Ok(ScanPage { items, cursor: self.cursor.map(|cursor| cursor.0) })
     }
@@ -225,19 +244,19 @@ impl<C> Scan<C> {
         }
     }
 
-    async fn next_listed(&mut self, values: bool) -> Result<Option<RangeKey>, Error> {
+    async fn next_listed(&mut self, values: bool) -> Result<Option<Listed>, Error> {
         while self.page.is_empty() && !self.is_done && self.left > 0 {
             let BucketHandle { kv, bucket, .. } = &self.handle;
             let options = ListOptions { values, ..self.next_page(self.handle.defaults().await?) };
-            let page = kv.list_range(bucket.clone(), self.range.clone(), options).await?.without_gaps(bucket)?;
+            let mut page = kv.list_range(bucket.clone(), self.range.clone(), options).await?.without_gaps(bucket)?;
             // An implementation that predates indexes ignores the query, and lists every key.
             if self.range.index.is_some() && page.keys.iter().any(|row| row.term.is_none()) {
                 return Err(no_indexes_error());
             }
-            self.left = self.left.saturating_sub(page.keys.len());
+            self.left = self.left.saturating_sub(page.entry_count());
+            self.page = page.take_entries(&self.range).into();
             self.is_done = page.cursor.is_none();
             self.cursor = page.cursor;
-            self.page = page.keys.into();
         }
         Ok(self.page.pop_front())
     }
@@ -246,7 +265,14 @@ impl<C> Scan<C> {
 impl<C: Codec> Scan<C> {
     /// Returns the next entry, or `None` at the end. After a failed request, calling it again retries.
     pub async fn next(&mut self) -> Result<Option<ScanEntry<C::Item>>, HandleError> {
-        let Some(RangeKey { view, context, term }) = self.next_listed(true).await? else { return Ok(None) };
+        if self.range.delimiter.is_some() {
+            let detail = "a folder has no value, so a scan with a delimiter has no entries; ask for its keys";
+            return Err(Error::refused(ErrorCode::BadParameter, detail).into());
+        }
+
+        let Some(Listed::Key(RangeKey { view, context, term })) = self.next_listed(true).await? else {
+            return Ok(None);
+        };
         let name = String::from_utf8_lossy(view.key.as_bytes()).into_owned();
         let values = view.values.into_iter().flatten().filter_map(|sibling| sibling.value);
         let values = values.map(|value| BucketHandle::<C>::decode(&name, value.bytes)).collect::<Result<_, _>>()?;

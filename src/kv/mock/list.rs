@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{MockKv, State, atomic, indexes, read_quorum};
 use crate::kv::convert::etag_of;
+use crate::kv::folders::FolderWalk;
 use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{Error, KeyView, LIST_BYTES, ListCursor, ListOptions, ListRange, RangeKey, RangePage, views};
@@ -15,6 +16,13 @@ pub(super) fn page(
     range: &ListRange,
     options: &ListOptions,
 ) -> Result<RangePage, Error> {
+    if let Some(mut walk) = FolderWalk::new(bucket, range, options, LIST_BYTES)? {
+        while let Some((range, options)) = walk.next_listing() {
+            walk.add(page(mock, bucket, &range, &options)?)?;
+        }
+        return Ok(walk.finish());
+    }
+
     let state = mock.begin_call()?;
     read_quorum(options.r)?;
     let has_prefix = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);

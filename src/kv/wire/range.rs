@@ -5,8 +5,9 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::KeyDocument;
+use super::{KeyDocument, to_base64};
 use crate::kv::{ContextToken, IndexStatus, KeyGap, ListCursor, RangeKey};
+use crate::protocol::types::Key;
 
 /// A key in a list, as JSON.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -47,6 +48,31 @@ impl RangeKeyDocument {
     }
 }
 
+/// A folder in a list: the start of one or more keys, up to and including the delimiter.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct FolderDocument {
+    /// The folder, if it is valid UTF-8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    folder: Option<String>,
+    /// The folder in base64url.
+    folder_b64: String,
+}
+
+impl From<&Key> for FolderDocument {
+    fn from(folder: &Key) -> Self {
+        let bytes = folder.as_bytes();
+        Self { folder: String::from_utf8(bytes.to_vec()).ok(), folder_b64: to_base64(bytes) }
+    }
+}
+
+impl FolderDocument {
+    /// Returns `None` if the folder is malformed.
+    #[cfg(feature = "client")]
+    pub(crate) fn decode(self) -> Option<Key> {
+        Key::new(super::from_base64(&self.folder_b64)?).ok()
+    }
+}
+
 /// A page of a list, as JSON.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PageDocument")]
@@ -55,6 +81,9 @@ pub(crate) struct RangePageDocument {
     pub(crate) bucket: String,
     /// The keys, in byte order or in reverse.
     pub(crate) keys: Vec<RangeKeyDocument>,
+    /// With `delimiter`: the folders, in the same order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) folders: Option<Vec<FolderDocument>>,
     /// Cursor for the next page. Absent on the last page.
     pub(crate) cursor: Option<ListCursor>,
     /// Partitions that could not be read. Their keys are missing from this page.

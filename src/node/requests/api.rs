@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fleet_gate::StoreAccess;
-use super::list::list_range;
+use super::folders::list_with_folders;
 use super::observation::{Metric, Observation, observe};
 use super::transactions::{self, TransactionOptions};
 use super::{describe, elements};
@@ -82,7 +82,7 @@ impl Kv for Node {
                 let options = ListOptions { trace, ..options };
                 Box::pin(async move {
                     let mode = if range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
-                    list_range(&services.requests, &bucket, &range, options, mode).await
+                    list_with_folders(&services.requests, &bucket, &range, options, mode).await
                 })
             })
         })

@@ -51,6 +51,13 @@ impl CacheKv for Node {
             let request =
                 Request { trace: options.trace, ..Request::new("cached keys", Effect::Read, &bucket, Target::Bucket) };
             let list = async move {
+                if bounds.delimiter.is_some() {
+                    return Err(Error::refused(
+                        ErrorCode::BadParameter,
+                        "cached keys have no folders; remove delimiter",
+                    ));
+                }
+
                 let after = bounds.resume_after(&bucket, &options)?;
                 services.state.wait_while_paused().await;
                 services.state.ensure_serving()?;

@@ -137,7 +137,8 @@ impl Response for WriteAnswer {
 
 impl Response for RangePage {
     fn bytes(&self) -> usize {
-        self.keys.iter().map(RangeKey::bytes).sum()
+        let folders = self.folders.iter().map(|folder| folder.as_bytes().len());
+        self.keys.iter().map(RangeKey::bytes).chain(folders).sum()
     }
 }
 

@@ -80,12 +80,13 @@ async fn list_at(
     let query = query.transpose()?;
     let after = query.as_ref().map_or_else(|| range.resume_after(bucket, &options), |query| Ok(query.after.clone()))?;
     if let Some(cache) = node.cache.bucket(bucket) {
-        let advice = cache.backing().map(|backing| format!("; list {backing} instead")).unwrap_or_default();
-        let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
+        let advice = cache.backing().map(|backing| format!(", or list {backing} for all keys")).unwrap_or_default();
+        let detail = format!(
+            "{bucket} is a cache bucket; GET /v1/buckets/{bucket}/cached-keys for the keys that it holds{advice}"
+        );
         return Err(Error::refused(ErrorCode::BadParameter, detail));
     }
-    let bytes =
-        if range.has_small_pages(&options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES };
+    let bytes = page_bytes(requests, bucket, range, &options);
     let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
     // The bounds of a query are terms, so only its prefix can confine it to a group.
     let is_confining = |delimiter: &u8| node.fleet.is_some() && (query.is_none() || prefix.contains(delimiter));
@@ -137,6 +138,11 @@ async fn list_at(
         .collect();
     let gaps = page.gaps.into_iter().map(to_gap).collect();
     Ok(RangePage { gaps, layout: page.layout, ..builder.build(keys, page.upto).await? })
+}
+
+/// Returns the size of keys and values at which a page ends.
+pub(super) fn page_bytes(requests: &Requests, bucket: &Bucket, range: &ListRange, options: &ListOptions) -> usize {
+    if range.has_small_pages(options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES }
 }
 
 fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {

@@ -74,7 +74,12 @@ impl<'a> QueryPage<'a> {
             let (keys, end) = page.finish();
             let end = if node.env.buggify.injects(Bug::QueryCursorSkipsRows) { upto } else { end };
             node.metrics.lists.keys.inc_by(keys.len() as u64);
-            return Ok(RangePage { keys, cursor: end.map(|end| query.cursor_after(end)), gaps: Vec::new(), layout });
+            return Ok(RangePage {
+                keys,
+                cursor: end.map(|end| query.cursor_after(end)),
+                layout,
+                ..RangePage::default()
+            });
         }
     }
 

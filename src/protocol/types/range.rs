@@ -32,6 +32,8 @@ pub struct ListRange {
     pub reverse: bool,
     /// The query of a secondary index, which selects and orders the keys in place of `start` and `end`.
     pub index: Option<Box<IndexQuery>>,
+    /// The text that ends the name of a folder; see [`with_delimiter`](Self::with_delimiter).
+    pub delimiter: Option<Bytes>,
     /// Whether the node reads, and so repairs, each key that only some replicas have deleted.
     pub(crate) repairs_deletes: bool,
     pub(crate) page_size: PageSize,
@@ -72,6 +74,13 @@ impl ListRange {
         Self { index: Some(Box::new(query)), ..self }
     }
 
+    /// Lists one folder in place of the keys that agree up to the first `delimiter` after the prefix. A folder counts
+    /// toward the limit like a key.
+    #[must_use]
+    pub fn with_delimiter(self, delimiter: impl Into<Bytes>) -> Self {
+        Self { delimiter: Some(delimiter.into()), ..self }
+    }
+
     /// Returns the range of the keys that start with `prefix`.
     pub(crate) fn of_prefix(prefix: &[u8]) -> Self {
         Self { start: Bytes::copy_from_slice(prefix), end: prefix_end(prefix).map(Bytes::from), ..Self::default() }
@@ -79,7 +88,7 @@ impl ListRange {
 
     /// Returns whether this is the default, which releases before 0.5.0 can list too.
     pub(crate) fn is_plain(&self) -> bool {
-        self.start.is_empty() && self.end.is_none() && !self.reverse && self.index.is_none()
+        self.start.is_empty() && self.end.is_none() && !self.reverse && self.index.is_none() && self.delimiter.is_none()
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

@@ -18,7 +18,7 @@ use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Ow
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
-use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::range::{FolderDocument, RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, LINES_TYPE, TrailerLine};
 use crate::platform::security::tokens::Right;
@@ -87,7 +87,9 @@ fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
     let compact = schema::<CompactKey<'_>>(generator);
     let key = schema::<RangeKeyDocument>(generator);
     let trailer = schema::<TrailerLine>(generator);
-    json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, compact, trailer]})
+    let folder = schema::<FolderDocument>(generator);
+    let description = "One key or folder per line, followed by a trailer line.";
+    json_schema!({"type": "string", "description": description, "x-lines": [key, compact, folder, trailer]})
 }
 
 fn page_schema(generator: &mut SchemaGenerator) -> Schema {
@@ -106,6 +108,11 @@ fn change_stream_schema(generator: &mut SchemaGenerator) -> Schema {
 
 const ENVELOPE: BodyFormat = BodyFormat { media_type: ENVELOPE_TYPE, schema: schema::<Envelope> };
 const RAW: BodyFormat = BodyFormat { media_type: "*/*", schema: any_schema };
+/// Generated clients send bytes only in this form, and some skip `*/*` in a response.
+const BYTES: BodyFormat = BodyFormat {
+    media_type: "application/octet-stream",
+    schema: |_| json_schema!({"type": "string", "format": "binary"}),
+};
 
 const SAME_OBJECT: [(&str, &str); 2] = [("bucket", "$request.path.bucket"), ("key", "$request.path.key")];
 const PASS_CONTEXT: (&str, &str) = ("header.Quorate-Context", "$response.header.Quorate-Context");
@@ -126,7 +133,7 @@ const NO_CONTENT: Success = Success {
 const OBJECT_RESPONSE: Success = Success {
     description: "the value with its `Content-Type`, or always the JSON envelope with `Accept: \
      application/vnd.quorate.object+json`",
-    forms: &[RAW, ENVELOPE],
+    forms: &[RAW, BYTES, ENVELOPE],
     headers: fields::OBJECT_RESPONSE_HEADERS,
     links: OBJECT_LINKS,
     ..ok(&[])
@@ -159,7 +166,7 @@ const PUT_OBJECT: Endpoint = Endpoint {
     description: "Store the request body as a value, up to `max_value` bytes",
     parameters: WRITE,
     headers: fields::PUT_REQUEST_HEADERS,
-    body: Some(BodyFormat { media_type: "application/octet-stream", schema: any_schema }),
+    body: Some(BYTES),
     example: "two apples",
     answers: &[NO_CONTENT, OBJECT_RESPONSE],
     problems: &[OBJECT, QUORUM, WRITES],

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 use crate::kv::wire::date::rfc3339;
+use crate::kv::wire::range::FolderDocument;
 use crate::kv::wire::to_base64;
 use crate::kv::{ContextToken, ETag, KeyGap, ListCursor, RangeKey, RangePage, SiblingView};
 use crate::protocol::types::Bucket;
@@ -17,6 +18,9 @@ pub(super) struct CompactPage<'a> {
     bucket: &'a str,
     /// The keys, in byte order or in reverse.
     keys: Vec<CompactKey<'a>>,
+    /// With `delimiter`: the folders, in the same order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    folders: Option<Vec<FolderDocument>>,
     /// Cursor for the next page. Null on the last page.
     cursor: Option<&'a ListCursor>,
     /// Partitions that could not be read. Their keys are missing from this page.
@@ -82,10 +86,11 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
 }
 
 impl<'a> CompactPage<'a> {
-    pub(super) fn new(bucket: &'a Bucket, page: &'a RangePage) -> Self {
+    pub(super) fn new(bucket: &'a Bucket, page: &'a RangePage, folders: Option<Vec<FolderDocument>>) -> Self {
         Self {
             bucket: bucket.as_str(),
             keys: page.keys.iter().map(CompactKey::from).collect(),
+            folders,
             cursor: page.cursor.as_ref(),
             gaps: &page.gaps,
             layout: page.layout,

@@ -98,14 +98,20 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "prefix",
         ValueFormat::Text,
-        "key prefix: up to 1,024 arbitrary bytes, percent-decoded once; use `%20` for a space and `%2B` for a \
-         plus sign",
+        "key prefix: up to 1,024 arbitrary bytes, percent-decoded once. `+` is a space, except in a range delete, which \
+         needs `%20`; `%2B` is a plus sign",
     ),
     field("prefix_b64", ValueFormat::Pattern(BASE64), "the key prefix in base64url or base64"),
     field("start", ValueFormat::Text, "inclusive lower bound of the keys, also with `reverse`; encoded like `prefix`"),
     field("start_b64", ValueFormat::Pattern(BASE64), "`start` in base64url or base64"),
     field("end", ValueFormat::Text, "exclusive upper bound of the keys, also with `reverse`; encoded like `prefix`"),
     field("end_b64", ValueFormat::Pattern(BASE64), "`end` in base64url or base64"),
+    field(
+        "delimiter",
+        ValueFormat::Text,
+        "return one folder in place of the keys that agree up to the first delimiter after the prefix; encoded like `prefix`",
+    ),
+    field("delimiter_b64", ValueFormat::Pattern(BASE64), "`delimiter` in base64url or base64"),
     field(
         "compact",
         BOOLEAN,
@@ -218,6 +224,8 @@ pub(super) const LIST: &[&str] = &[
     "start_b64",
     "end",
     "end_b64",
+    "delimiter",
+    "delimiter_b64",
     "index",
     "eq",
     "from",
@@ -501,9 +509,9 @@ pub(super) fn parameter(name: &str) -> Option<&'static FieldSpec> {
     PARAMETERS.iter().find(|candidate| same_word(candidate.name, name))
 }
 
-/// Explains the equivalent of an option of Riak, Cassandra or Redis, for a request with the parameters in `allowed`.
+/// Explains the equivalent of an option of another database, for a request with the parameters in `allowed`.
 pub(super) fn advice_for_foreign_name(name: &str, allowed: &[&str]) -> Option<String> {
-    const EQUIVALENTS: [(&str, &str); 9] = [
+    const EQUIVALENTS: [(&str, &str); 10] = [
         ("dw", "durable"),
         ("pw", "w"),
         ("pr", "r"),
@@ -513,9 +521,13 @@ pub(super) fn advice_for_foreign_name(name: &str, allowed: &[&str]) -> Option<St
         ("level", "consistency"),
         ("consistency_level", "consistency"),
         ("ex", "ttl"),
+        ("separator", "delimiter"),
     ];
     if ["n", "n_val", "replicas", "replication_factor"].iter().any(|word| same_word(word, name)) {
         return Some("the number of replicas is a bucket setting; use `quorate bucket set BUCKET n=N`".to_owned());
+    }
+    if allowed.contains(&"cursor") && ["offset", "skip", "page"].iter().any(|word| same_word(word, name)) {
+        return Some("to get the next page, send the cursor of the previous one".to_owned());
     }
     let parameter = one_of(name, &EQUIVALENTS).ok().filter(|parameter| allowed.contains(parameter))?;
     Some(format!("did you mean the parameter {parameter}?"))

@@ -22,8 +22,9 @@ use super::problem::Problem;
 use super::response_size;
 use super::route_table::{Call, Reply, typed_response};
 use crate::kv::ErrorReason;
+use crate::kv::folders::Listed;
 use crate::kv::usage::MIN_RETRY_DELAY;
-use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::range::{FolderDocument, RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
 use crate::kv::{Error, ErrorCode, FEW_KEYS, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
 use crate::platform::request::Continuation;
@@ -55,10 +56,11 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     }
     let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
+        let folders = range.delimiter.as_ref().map(|_| page.folders.iter().map(FolderDocument::from).collect());
         return if is_compact {
-            explain::json(api, begun, &CompactPage::new(&bucket, &page))
+            explain::json(api, begun, &CompactPage::new(&bucket, &page, folders))
         } else {
-            explain::json(api, begun, &document(&bucket, &page))
+            explain::json(api, begun, &document(&bucket, &page, folders))
         };
     }
     let mut answer = typed_response(Bytes::new(), LINES_TYPE);
@@ -79,7 +81,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     Ok(answer)
 }
 
-/// The number of keys in a list, or of rows in a query.
+/// The number of keys and folders in a list, or of rows in a query.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct KeyCount {
     /// The number that this request has counted.
@@ -105,7 +107,7 @@ async fn count(
             Err(error) if error.is_rate_limited() && count > 0 => break,
             fetched => fetched?.0.without_gaps(bucket)?,
         };
-        count += page.keys.len() as u64;
+        count += page.entry_count() as u64;
         options.cursor = page.cursor;
         options.timeout = timeout.saturating_sub(api.env.clock.now().since(began));
         if options.cursor.is_none() || count >= limit || options.timeout < timeout / 2 {
@@ -155,10 +157,11 @@ async fn fetch_page<'a>(
     }
 }
 
-fn document(bucket: &Bucket, page: &RangePage) -> RangePageDocument {
+fn document(bucket: &Bucket, page: &RangePage, folders: Option<Vec<FolderDocument>>) -> RangePageDocument {
     RangePageDocument {
         bucket: bucket.to_string(),
         keys: page.keys.iter().map(RangeKeyDocument::from).collect(),
+        folders,
         cursor: page.cursor.clone(),
         gaps: page.gaps.clone(),
         layout: page.layout,
@@ -199,7 +202,7 @@ impl KeyStream {
                     fetch_page(&self.api, &self.bucket, &self.range, &self.options).await.map(|(page, _)| page)
                 }
             };
-            let page = match page {
+            let mut page = match page {
                 Ok(page) => page,
                 Err(error) if error.reason() == Some(ErrorReason::RateLimited) => {
                     self.api.env.clock.sleep(MIN_RETRY_DELAY).await;
@@ -207,14 +210,14 @@ impl KeyStream {
                 }
                 Err(error) => return self.end(text, Some(error)),
             };
-            for key in &page.keys {
-                if self.is_compact {
-                    append_json_line(&mut text, &CompactKey::from(key))
-                } else {
-                    append_json_line(&mut text, &RangeKeyDocument::from(key))
+            let listed = page.entry_count() as u64;
+            for entry in &page.take_entries(&self.range) {
+                match entry {
+                    Listed::Key(key) if self.is_compact => append_json_line(&mut text, &CompactKey::from(key)),
+                    Listed::Key(key) => append_json_line(&mut text, &RangeKeyDocument::from(key)),
+                    Listed::Folder(folder) => append_json_line(&mut text, &FolderDocument::from(folder)),
                 }
             }
-            let listed = page.keys.len() as u64;
             self.gaps.add(&page.gaps);
             self.keys += listed;
             self.left = self.left.saturating_sub(listed);

@@ -33,6 +33,9 @@ const MAX_TIMEOUT: Duration = RequestLimits::MAX_TIMEOUT;
 /// The parameters whose values are compared with the fields of an index.
 const OPERANDS: [&str; 5] = ["eq", "from", "below", "through", "begins_with"];
 
+/// The parameters whose values are compared with keys.
+const KEY_PARTS: [&str; 4] = ["prefix", "start", "end", "delimiter"];
+
 /// The parameters of one request, decoded.
 pub(super) struct Query<'a>(Vec<(&'static str, Cow<'a, str>)>);
 
@@ -61,7 +64,7 @@ impl<'a> Query<'a> {
                 return Err(Problem::bad_parameter(format!("the parameter {name} is given twice")));
             }
             // `decode_data` decodes these, because a key need not be UTF-8, and `+` differs from `%2B`.
-            let is_data = matches!(*name, "prefix" | "start" | "end") || OPERANDS.contains(name);
+            let is_data = KEY_PARTS.contains(name) || OPERANDS.contains(name);
             let value = if is_data { Cow::Borrowed(raw_value) } else { decode(name, raw_value)? };
             found.push((*name, value));
         }
@@ -74,20 +77,18 @@ impl<'a> Query<'a> {
 
     /// Rejects any parameter that is not in `allowed`.
     fn allow_only(&self, allowed: &[&str]) -> Result<(), Problem> {
-        let Some((name, _)) = self.0.iter().find(|(name, _)| !allowed.contains(name)) else { return Ok(()) };
-        let uses = [
-            (fields::READ, "reads"),
-            (fields::WRITE, "writes"),
-            (&["touch"][..], "a PATCH"),
-            (fields::LIST, "lists of keys"),
-            (fields::CHANGES, "change feeds"),
-            (&["all"][..], "lists of buckets"),
-            (&["until"][..], "waiting for hints"),
-            (&["strict"][..], "readiness probes"),
-        ];
-        let used: Vec<&str> = uses.iter().filter(|(names, _)| names.contains(name)).map(|(_, what)| *what).collect();
-        let detail = format!("the parameter {name} does not apply to this request; it is for {}", used.join(" and "));
-        Err(Problem::bad_parameter(detail))
+        match self.0.iter().find(|(name, _)| !allowed.contains(name)) {
+            Some((name, _)) => Err(inapplicable_parameter(name, allowed)),
+            None => Ok(()),
+        }
+    }
+
+    /// Rejects a literal `+` in a key. It is a space in forms and a plus sign in URLs, and a delete must not guess.
+    pub(super) fn refuse_plus(&self) -> Result<(), Problem> {
+        let Some((name, _)) = self.0.iter().find(|(name, raw)| KEY_PARTS.contains(name) && raw.contains('+')) else {
+            return Ok(());
+        };
+        Err(Problem::bad_parameter(format!("a + in {name} is ambiguous; use %20 for a space or %2B for a plus sign")))
     }
 
     fn parsed<T>(&self, name: &str, parser: impl FnOnce(&str) -> Result<T, ParseError>) -> Result<Option<T>, Problem> {
@@ -221,6 +222,7 @@ impl<'a> Query<'a> {
             index: self.index_query()?.map(Box::new),
             start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
             end: self.key_bytes("end", "end_b64")?,
+            delimiter: self.key_bytes("delimiter", "delimiter_b64")?,
             reverse: self.boolean("reverse")?.unwrap_or(false),
             ..ListRange::default()
         };
@@ -247,8 +249,7 @@ impl<'a> Query<'a> {
 
     fn operands(&self, name: &'static str) -> Result<Vec<serde_json::Value>, Problem> {
         let parse = |raw: &str| {
-            // An operand's quotes need an encoder, and most encoders write a space as `+`.
-            let bytes = decode_data(name, &raw.replace('+', "%20"))?;
+            let bytes = decode_data(name, raw)?;
             let json = str::from_utf8(&bytes).map_err(|_| Problem::bad_parameter(format!("{name} is not UTF-8")))?;
             if name == "begins_with" && serde_json::from_str::<String>(json).is_err() {
                 let detail = format!("begins_with must be a string in double quotes, got {}", excerpt(json));
@@ -338,14 +339,9 @@ pub(super) fn expires_at(text: &str, stores_value: bool) -> Result<Wall, Problem
     })
 }
 
-/// Decodes a part of a key, or an operand.
+/// Decodes a part of a key, or an operand. Most encoders write a space as `+`.
 fn decode_data(name: &str, raw: &str) -> Result<Bytes, Problem> {
-    // `+` is a space in forms and a plus sign in URLs. Either guess would give some clients an empty list.
-    if raw.contains('+') {
-        let detail = format!("a + in {name} is ambiguous; use %20 for a space or %2B for a plus sign");
-        return Err(Problem::bad_parameter(detail));
-    }
-    percent_decode(raw)
+    percent_decode(&raw.replace('+', "%20"))
         .ok_or_else(|| Problem::bad_parameter(format!("a % in {name} is not followed by two hexadecimal digits")))
 }
 
@@ -363,10 +359,39 @@ fn unknown_parameter(name: &str, allowed: &[&str]) -> Problem {
     let advice = match (fields::advice_for_foreign_name(name, allowed), closest(name, allowed.iter().copied())) {
         (Some(advice), _) => advice,
         (None, Some(suggestion)) => format!("did you mean {suggestion}?"),
-        (None, None) if allowed.is_empty() => "this request takes no parameters".to_owned(),
-        (None, None) => format!("this request takes {}", allowed.join(", ")),
+        (None, None) => describe_allowed(allowed),
     };
     Problem::bad_parameter(format!("unknown parameter {:?}: {advice}", excerpt(name)))
+}
+
+/// Explains a parameter that only other requests take.
+fn inapplicable_parameter(name: &str, allowed: &[&str]) -> Problem {
+    let uses = [
+        (fields::READ, "reads"),
+        (fields::WRITE, "writes"),
+        (&["touch"][..], "a PATCH"),
+        (fields::LIST, "lists of stored keys"),
+        (fields::CHANGES, "change feeds"),
+        (&["all"][..], "lists of buckets"),
+        (&["until"][..], "waiting for hints"),
+        (&["strict"][..], "readiness probes"),
+    ];
+    let used: Vec<&str> = uses.iter().filter(|(names, _)| names.contains(&name)).map(|(_, what)| *what).collect();
+
+    let advice = match fields::advice_for_foreign_name(name, allowed) {
+        Some(advice) => advice,
+        None if used.is_empty() => describe_allowed(allowed),
+        None => format!("it is for {}", used.join(" and ")),
+    };
+    Problem::bad_parameter(format!("the parameter {name} does not apply to this request; {advice}"))
+}
+
+fn describe_allowed(allowed: &[&str]) -> String {
+    if allowed.is_empty() {
+        return "this request takes no parameters".to_owned();
+    }
+
+    format!("this request takes {}", allowed.join(", "))
 }
 
 /// Returns a header's value, rejecting repeated and non-UTF-8 headers.
@@ -569,6 +594,16 @@ mod tests {
     }
 
     #[test]
+    fn every_inapplicable_parameter_gets_complete_advice() {
+        for allowed in [&[][..], fields::READ, fields::LIST] {
+            for FieldSpec { name, .. } in fields::PARAMETERS.iter().filter(|field| !allowed.contains(&field.name)) {
+                let problem = Query::of_request(Some(name), &HeaderMap::new(), allowed).err().unwrap();
+                assert!(!problem.detail().ends_with(' '), "{}", problem.detail());
+            }
+        }
+    }
+
+    #[test]
     fn list_parameters_are_parsed_and_validated() {
         let list = |query: &str, lines: bool| {
             let parsed = Query::of_request(Some(query), &HeaderMap::new(), fields::LIST)
@@ -584,8 +619,8 @@ mod tests {
             assert!(list(bad, false).is_err(), "{bad}");
         }
         assert_eq!(list("prefix=a%20%2Bb", false).unwrap().0.prefix, Bytes::from_static(b"a +b"));
-        let either = list("prefix=two+words", false).unwrap_err();
-        assert!(either.contains("%20") && either.contains("%2B"), "{either}");
+        assert_eq!(list("prefix=two+words", false).unwrap().0.prefix, "two words");
+        assert_eq!(list("prefix_b64=+w", false).unwrap().0.prefix, Bytes::from_static(b"\xfb"));
         assert_eq!(list("limit=10001", true).unwrap().1, Some(10_001), "a stream can exceed one page");
         assert!(list("r=any", false).is_err() && list("w=1", false).is_err() && list("sloppy=on", false).is_err());
         assert!(list("perfix=a", false).unwrap_err().contains("did you mean prefix?"));

@@ -42,6 +42,7 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     api.wait_for_settings(&bucket).await?;
     let limits = api.limits_of(&bucket);
     let WriteOptions { w, sloppy, .. } = call.query.write_options(&call.parts.headers, &limits)?;
+    call.query.refuse_plus()?;
     let range = call.query.list_range()?;
     let listing = ListOptions {
         r: call.query.read_level(limits.r)?,

@@ -50,7 +50,7 @@ pub(super) fn of_write(answer: &WriteAnswer, as_envelope: bool) -> usize {
 }
 
 pub(super) fn of_page(page: &RangePage) -> usize {
-    page.keys.iter().map(of_listed).sum()
+    page.keys.iter().map(of_listed).chain(page.folders.iter().map(|folder| of_entry(folder, None))).sum()
 }
 
 fn of_listed(RangeKey { view, context, term }: &RangeKey) -> usize {
