@@ -29,6 +29,36 @@ def test_a_listing_is_the_same_through_a_node_that_rejects_compact(cluster, clie
     assert sum("compact" in request.path for request in requests) == 1
 
 
+def test_a_delimiter_lists_folders_among_the_keys(client, key):
+    bucket = client.bucket(key, JSON, r="quorum")
+    bucket.batch([Put(name, 0) for name in ["a", "b/1", "b/x/1", "b0", "gone/1", "é/1", b"\xff/1"]])
+    bucket.delete("gone/1")
+
+    names = ["a", "b/", "b0", "é/", b"\xff/"]
+    assert list(bucket.keys(delimiter="/")) == names
+    assert list(bucket.keys(delimiter="/", reverse=True, page_size=3)) == names[::-1]
+    assert list(bucket.keys("b/", delimiter="/")) == ["b/1", "b/x/"]
+    assert bucket.count(delimiter="/") == 5
+
+    first = bucket.keys_page(delimiter="/", limit=2)
+    assert (first.items, bucket.keys_page(delimiter="/", limit=2, cursor=first.cursor).items) == (names[:2], names[2:4])
+    with pytest.raises(TypeError, match="unknown option 'delimiter'"):
+        bucket.entries(delimiter="/")
+    with pytest.raises(ValueError, match="delimiter is empty"):
+        bucket.keys(delimiter="")
+
+
+def test_a_node_without_delimiters_is_named_as_the_cause():
+    detail = 'unknown parameter "delimiter_b64": this request takes prefix'
+    refusal = {"code": "bad_parameter", "detail": detail, "outcome": "not_applied"}
+    with (
+        proxy(lambda _: httpx.Response(400, json=refusal)) as (url, _),
+        Client(url, timeout=60) as client,
+        pytest.raises(NotAppliedError, match=r"needs release 0\.8\.0"),
+    ):
+        list(client.bucket("b").keys(delimiter="/"))
+
+
 def test_a_listing_with_gaps_fails_unless_they_are_allowed():
     page = {"keys": [{"key_b64": "aw", "etag": "1"}], "cursor": None, "gaps": [{"partitions": [3, 17]}]}
     with proxy(lambda _: httpx.Response(200, json=page)) as (url, _), Client(url, timeout=60) as client:

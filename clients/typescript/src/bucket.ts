@@ -20,6 +20,7 @@ import type {
   FeedOptions,
   Key,
   KeyRange,
+  KeysOptions,
   ListOptions,
   LoadOptions,
   LockOptions,
@@ -38,7 +39,7 @@ import type {
 import { querySource } from './query.js';
 import type { ChangePage, Entry, Page, ReadResult, Row, WriteResult } from './results.js';
 import { Floors } from './session.js';
-import { changes, count, keysOf, list, rangeSource, readPage, watch } from './streams.js';
+import { changes, count, keysOf, keySource, list, rangeSource, readPage, watch } from './streams.js';
 import { backoff, sleep } from './time.js';
 import { transact, type Transaction, transaction } from './transaction.js';
 
@@ -190,9 +191,9 @@ export class Bucket<T> {
     return tryLock(this.#core, key, options);
   }
 
-  /** Lists keys in byte order, or in reverse. */
-  keys(options: ListOptions = {}): AsyncGenerator<Key, void> {
-    return list(this.#core, keysOf(rangeSource<T>()), options);
+  /** Lists keys in byte order, or in reverse. With `delimiter`, a folder stands for the keys below it. */
+  keys(options: KeysOptions = {}): AsyncGenerator<Key, void> {
+    return list(this.#core, keySource<T>(), options);
   }
 
   /** Lists keys like `keys`, with their values and contexts. */
@@ -211,8 +212,8 @@ export class Bucket<T> {
   }
 
   /** Returns the `limit` items of `keys` that follow the `cursor` of an earlier page. */
-  async keysPage(options: ListOptions & PageOptions): Promise<Page<Key>> {
-    return readPage(this.#core, keysOf(rangeSource<T>()), options);
+  async keysPage(options: KeysOptions & PageOptions): Promise<Page<Key>> {
+    return readPage(this.#core, keySource<T>(), options);
   }
 
   /** Returns the `limit` items of `entries` that follow the `cursor` of an earlier page. */
@@ -232,7 +233,7 @@ export class Bucket<T> {
 
   /** Counts the keys of a prefix or range, up to `limit`. */
   count(options: CountOptions = {}): Promise<number> {
-    return count(this.#core, rangeSource<T>(), options);
+    return count(this.#core, keySource<T>(), options);
   }
 
   /** Counts the rows of `query`, up to `limit`. A key with two matching array elements counts twice. */

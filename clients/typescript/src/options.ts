@@ -93,6 +93,11 @@ export interface ListOptions extends CallOptions, Explainable {
   limit?: number;
 }
 
+export interface KeysOptions extends ListOptions {
+  /** Lists one folder in place of the keys that agree up to the first delimiter after the prefix. */
+  delimiter?: Key;
+}
+
 /** The value of an indexed field. */
 export type Scalar = string | number | bigint | boolean | null;
 /** The keys that one query covers. A query of a `group` index needs the group's `prefix`. */
@@ -122,7 +127,7 @@ export interface PageOptions {
   cursor?: string | null;
 }
 
-export type CountOptions = Omit<ListOptions, 'reverse' | 'pageSize' | 'allowGaps'>;
+export type CountOptions = Omit<KeysOptions, 'reverse' | 'pageSize' | 'allowGaps'>;
 export type QueryCountOptions = Omit<QueryOptions, 'reverse' | 'pageSize'>;
 
 export type KeyRange = Pick<ListOptions, 'prefix' | 'start' | 'end'>;

@@ -7,7 +7,8 @@ import { decodeEntry, decodeRead, type Reply, required, type WireResult, type Wi
 import { encodeKey, type Request } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
-import type { CallOptions, FeedOptions, Key, ListOptions, PageOptions, ReadOptions, Scalar } from './options.js';
+import { encodeDelimiter, explainOlderNode, keysAndFolders, type WireFolder } from './folders.js';
+import type { CallOptions, FeedOptions, Key, KeysOptions, PageOptions, ReadOptions, Scalar } from './options.js';
 import { type ChangePage, Entry, type Page, type ReadResult } from './results.js';
 import { Floors } from './session.js';
 import { backoff, sleep } from './time.js';
@@ -31,6 +32,7 @@ interface WireEntry {
 
 interface WireListPage {
   keys: WireEntry[];
+  folders?: WireFolder[];
   cursor: string | null;
   gaps: { partitions: number[] }[];
   explain?: unknown;
@@ -97,12 +99,18 @@ export const keysOf = <T>(source: Source<T, unknown>): Source<T, Key> => ({
   toItem: ({ key }) => key,
 });
 
-function listRequest<T>(core: Core<T>, options: ListOptions, parameters: Request['query']): Request {
-  const { prefix, start, end, reverse, r, explain } = options;
+export const keySource = <T>(): Source<T, Key> => ({
+  ...keysOf(rangeSource<T>()),
+  conditions: ['start', 'end', 'delimiter'],
+});
+
+function listRequest<T>(core: Core<T>, options: KeysOptions, parameters: Request['query']): Request {
+  const { prefix, start, end, delimiter, reverse, r, explain } = options;
   const query = {
     prefix_b64: encodePrefix(prefix),
     start_b64: encodePrefix(start),
     end_b64: end === undefined ? undefined : (encodePrefix(end) ?? ''),
+    delimiter_b64: encodeDelimiter(delimiter),
     reverse: reverse || undefined,
     r: r ?? core.defaults.r,
     ...parameters,
@@ -110,7 +118,7 @@ function listRequest<T>(core: Core<T>, options: ListOptions, parameters: Request
   return { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query, explain: explain ?? core.defaults.explain };
 }
 
-export async function count<T>(core: Core<T>, source: Source<T, unknown>, options: ListOptions): Promise<number> {
+export async function count<T>(core: Core<T>, source: Source<T, unknown>, options: KeysOptions): Promise<number> {
   const { limit = Infinity } = checked(options, [...COUNT, ...source.conditions]);
   const decode = ({ body }: Reply) => {
     const part = JSON.parse(body) as { count?: number; cursor: string | null };
@@ -121,7 +129,7 @@ export async function count<T>(core: Core<T>, source: Source<T, unknown>, option
   while (total !== limit) {
     const left = limit === Infinity ? undefined : limit - total;
     const parameters = { ...source.parameters, values: false, count: true, cursor, limit: left };
-    const part = await core.call(listRequest(core, options, parameters), decode, options);
+    const part = await core.call(listRequest(core, options, parameters), decode, options).catch(explainOlderNode);
     total += part.count;
     cursor = part.cursor;
     if (cursor === undefined) break;
@@ -129,7 +137,7 @@ export async function count<T>(core: Core<T>, source: Source<T, unknown>, option
   return total;
 }
 
-export async function* list<T, Item>(core: Core<T>, source: Source<T, Item>, options: ListOptions) {
+export async function* list<T, Item>(core: Core<T>, source: Source<T, Item>, options: KeysOptions) {
   const persist = outlastingOutages(core.callOptions(options));
   for await (const { items } of responses(core, source, options, { persist })) yield* items;
 }
@@ -138,7 +146,7 @@ export async function* list<T, Item>(core: Core<T>, source: Source<T, Item>, opt
 export async function readPage<T, Item>(
   core: Core<T>,
   source: Source<T, Item>,
-  { cursor, ...options }: ListOptions & PageOptions,
+  { cursor, ...options }: KeysOptions & PageOptions,
 ): Promise<Page<Item>> {
   if (!Number.isSafeInteger(options.limit) || options.limit < 1) {
     throw new RangeError(`the limit of a page must be a positive integer, got ${options.limit}`);
@@ -152,7 +160,7 @@ export async function readPage<T, Item>(
 async function* responses<T, Item>(
   core: Core<T>,
   { conditions, listOptions, parameters, parse, toItem }: Source<T, Item>,
-  options: ListOptions,
+  options: KeysOptions,
   { cursor, persist = (request) => request() }: { cursor?: string; persist?: ReturnType<typeof outlastingOutages> },
 ): AsyncGenerator<Page<Item>, void> {
   checked(options, [...COUNT, ...conditions, ...listOptions]);
@@ -161,7 +169,8 @@ async function* responses<T, Item>(
     const page = parse(body) as WireListPage;
     const missing = page.gaps.flatMap((gap) => gap.partitions).length;
     const explain = decodeExplain(page.explain);
-    const entries = decodeEntries(page.keys, core.codec, explain).map((row, at) => toItem(row, page.keys[at]!.term));
+    const listed: WireEntry[] = keysAndFolders(page.keys, page.folders, options.reverse);
+    const entries = decodeEntries(listed, core.codec, explain).map((row, at) => toItem(row, listed[at]!.term));
     return { entries, cursor: page.cursor ?? undefined, missing, explain };
   };
   let compact: true | undefined = true;
@@ -169,7 +178,7 @@ async function* responses<T, Item>(
     const request = listRequest(core, options, { ...parameters, cursor, compact, limit: Math.min(left, pageSize) });
     let page: ReturnType<typeof decode>;
     try {
-      page = await persist(() => core.call(request, decode, options));
+      page = await persist(() => core.call(request, decode, options)).catch(explainOlderNode);
     } catch (error) {
       // Releases before 0.6.0 reject `compact`.
       if (!(compact && error instanceof RequestError && error.code === 'bad_parameter')) throw error;

@@ -30,6 +30,36 @@ test('a listing is the same through a node that rejects compact', async () => {
   assert.equal(older.requests.filter(({ url }) => url.searchParams.has('compact')).length, 1);
 });
 
+test('a delimiter lists folders among the keys', async () => {
+  const bucket = client.bucket(randomUUID(), text, { r: 'quorum' });
+  // The last two have the opposite order in UTF-16.
+  const keys = ['a', 'b/1', 'b/x/1', 'b0', 'gone/1', '\uff5e', '😀/1'];
+  await bucket.batch(keys.map((key) => ({ op: 'put', key, value: 'v' })));
+  await bucket.delete('gone/1');
+
+  const delimiter = '/';
+  const names = ['a', 'b/', 'b0', '\uff5e', '😀/'];
+  assert.deepEqual(await collect(bucket.keys({ delimiter })), names);
+  assert.deepEqual(await collect(bucket.keys({ delimiter, reverse: true, pageSize: 3 })), [...names].reverse());
+  assert.deepEqual(await collect(bucket.keys({ prefix: 'b/', delimiter })), ['b/1', 'b/x/']);
+  assert.equal(await bucket.count({ delimiter }), 5);
+
+  const first = await bucket.keysPage({ delimiter, limit: 2 });
+  const second = await bucket.keysPage({ delimiter, limit: 2, cursor: first.cursor });
+  assert.deepEqual([first.items, second.items], [names.slice(0, 2), names.slice(2, 4)]);
+  const untyped: object = { delimiter };
+  await assert.rejects(collect(bucket.entries(untyped)), /unknown option delimiter/);
+  await assert.rejects(collect(bucket.keys({ delimiter: '' })), /delimiter is empty/);
+});
+
+test('a node without delimiters is named as the cause', async () => {
+  const detail = 'unknown parameter "delimiter_b64": this request takes prefix';
+  const refuse = () => Response.json({ code: 'bad_parameter', detail, outcome: 'not_applied' }, { status: 400 });
+  const bucket = intercept(refuse).client.bucket('b');
+  await assert.rejects(collect(bucket.keys({ delimiter: '/' })), /needs release 0\.8\.0/);
+  await assert.rejects(bucket.count({ delimiter: '/' }), /needs release 0\.8\.0/);
+});
+
 test('a listing with gaps fails unless they are allowed', async () => {
   const page = { keys: [{ key_b64: 'aw', etag: '1' }], cursor: null, gaps: [{ partitions: [3, 17] }] };
   const bucket = intercept(() => Response.json(page)).client.bucket('b');

@@ -13,6 +13,7 @@ from ._bucket import BucketCore
 from ._codecs import Codec
 from ._errors import ErrorCode, IncompleteListingError, RequestError
 from ._explain import Explain, decode_explain
+from ._folders import FolderOptions, encode_delimiter, explain_older_node, keys_and_folders
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import ChangePage, Entry, Page, ReadResult
@@ -55,7 +56,7 @@ class _RangeOptions(ScanOptions, total=False):
     """The exclusive upper bound, also with `reverse`."""
 
 
-class CountOptions(_RangeOptions, LimitOptions):
+class CountOptions(_RangeOptions, LimitOptions, FolderOptions):
     pass
 
 
@@ -64,6 +65,14 @@ class ListPageOptions(_RangeOptions, OrderOptions, total=False):
 
 
 class ListOptions(ListPageOptions, LimitOptions):
+    pass
+
+
+class KeysPageOptions(ListPageOptions, FolderOptions):
+    pass
+
+
+class KeysOptions(ListOptions, FolderOptions):
     pass
 
 
@@ -123,6 +132,8 @@ class Pages(Stream[Item], Generic[T, Item]):
         for bound in ("start", "end"):
             if self._options.get(bound) is not None:
                 self._query[f"{bound}_b64"] = wire.encode_key(self._options[bound], is_prefix=True)
+        if "delimiter" in self._options:
+            self._query["delimiter_b64"] = encode_delimiter(self._options["delimiter"])
         if self._options.get("reverse"):
             self._query["reverse"] = True
         self._left: int | None = self._options.get("limit")
@@ -162,7 +173,11 @@ class Pages(Stream[Item], Generic[T, Item]):
     def _call(self, decode: Callable[[httpx.Response], R]) -> Plan[R]:
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
         request.explain = self._options.get("explain", False)
-        return self._bucket.nodes.call(request, decode, self._options.get("timeout"))
+        try:
+            return (yield from self._bucket.nodes.call(request, decode, self._options.get("timeout")))
+        except RequestError as error:
+            explain_older_node(error)
+            raise
 
     def _advance(self, count: int, cursor: str | None) -> None:
         if self._left is not None:
@@ -175,7 +190,8 @@ class Pages(Stream[Item], Generic[T, Item]):
             page = response.json()
             missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
             explain = decode_explain(page.get("explain"))
-            return self._decode(page["keys"], explain), page["cursor"], missing, explain
+            items = keys_and_folders(page, reverse="reverse" in self._query)
+            return self._decode(items, explain), page["cursor"], missing, explain
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)

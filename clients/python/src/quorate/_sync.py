@@ -42,7 +42,18 @@ from ._problems import Reporter
 from ._query import Query, QueryCountOptions, QueryOptions, QueryPageOptions
 from ._results import ChangePage, Entry, Page, ReadResult, Row, WriteResult
 from ._runners import BlockingRunner
-from ._streams import CountOptions, Feed, FeedOptions, Listing, ListOptions, ListPageOptions, Stream, Watch
+from ._streams import (
+    CountOptions,
+    Feed,
+    FeedOptions,
+    KeysOptions,
+    KeysPageOptions,
+    Listing,
+    ListOptions,
+    ListPageOptions,
+    Stream,
+    Watch,
+)
 from ._trace import background_context
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
 
@@ -208,9 +219,10 @@ class Bucket(Generic[T]):
         """Returns a lock that is not yet acquired, and that expires `ttl` after its last renewal."""
         return Lock(self._client, self._core, key, ttl)
 
-    def keys(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Key]:
-        """Lists keys in byte order, or in reverse."""
-        return (entry.key for entry in self._iterate(Listing(self._core, prefix, options, values=False)))
+    def keys(self, prefix: Key = "", **options: Unpack[KeysOptions]) -> Iterator[Key]:
+        """Lists keys in byte order, or in reverse. With `delimiter`, a folder stands for the keys below it."""
+        listing = Listing(self._core, prefix, options, KeysOptions, values=False)
+        return (entry.key for entry in self._iterate(listing))
 
     def entries(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Entry[T]]:
         """Lists keys like `keys`, with their values and contexts."""
@@ -225,10 +237,11 @@ class Bucket(Generic[T]):
         return (row.key for row in self._iterate(Query(self._core, index, options, values=False)))
 
     def keys_page(
-        self, prefix: Key = "", *, limit: int, cursor: str | None = None, **options: Unpack[ListPageOptions]
+        self, prefix: Key = "", *, limit: int, cursor: str | None = None, **options: Unpack[KeysPageOptions]
     ) -> Page[Key]:
         """Returns the `limit` items of `keys` that follow the `cursor` of an earlier page."""
-        page = self._client._run(Listing(self._core, prefix, options, values=False).page(limit, cursor))
+        listing = Listing(self._core, prefix, options, KeysOptions, values=False)
+        page = self._client._run(listing.page(limit, cursor))
         return Page([entry.key for entry in page.items], page.cursor)
 
     def entries_page(

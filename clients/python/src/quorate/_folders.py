@@ -1,0 +1,38 @@
+"""The folders of a listing that has a delimiter."""
+
+from typing import TypedDict
+
+from . import _wire as wire
+from ._errors import RequestError
+from ._operations import Key
+from ._wire import Document
+
+
+class FolderOptions(TypedDict, total=False):
+    delimiter: Key
+    """Lists one folder in place of the keys that agree up to the first delimiter after the prefix."""
+
+
+def encode_delimiter(delimiter: Key) -> str:
+    if not isinstance(delimiter, str | bytes):
+        raise TypeError(f"delimiter must be str or bytes, got {type(delimiter).__name__}")
+    if not delimiter:
+        raise ValueError("delimiter is empty; omit it to list all keys")
+    return wire.encode_key(delimiter)
+
+
+def keys_and_folders(page: Document, *, reverse: bool) -> list[Document]:
+    """Returns a page's keys, with each folder among them as a key without a value."""
+
+    def name(item: Document) -> bytes:
+        return wire.from_base64(item["key_b64"]) if "key_b64" in item else item["key"].encode()
+
+    keys: list[Document] = page["keys"]
+    folders = [{"key_b64": folder["folder_b64"], "etag": None} for folder in page.get("folders", [])]
+    return sorted(keys + folders, key=name, reverse=reverse) if folders else keys
+
+
+def explain_older_node(error: RequestError) -> None:
+    """Rewords the error with which a release before 0.8.0 rejects a delimiter. It has no reason to match on."""
+    if error.detail.startswith('unknown parameter "delimiter_b64"'):
+        error.detail = "a listing with a delimiter needs release 0.8.0 or later; upgrade the node"
