@@ -114,7 +114,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
     }
 }
 
-/// Collects the places of the forms that break client generators. `scripts/test generated-clients` runs those.
+/// Collects the places of the forms that break client generators. `scripts/test openapi-clients` runs those.
 fn find_unsupported_forms(value: &Value, place: &str, found: &mut Vec<String>) {
     let is_field = place.rsplit('/').nth(1) == Some("properties");
     let is_schema = is_field || ["/items", "/additionalProperties", "/schema"].iter().any(|end| place.ends_with(end));

@@ -1,4 +1,4 @@
-"""Fixtures for the tests of generated clients, which `scripts/test generated-clients` runs."""
+"""Fixtures for the tests of generated clients, which `scripts/test openapi-clients` runs."""
 
 import os
 import re
