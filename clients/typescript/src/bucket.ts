@@ -192,7 +192,7 @@ export class Bucket<T> {
   }
 
   /** Lists keys in byte order, or in reverse. With `delimiter`, a folder stands for the keys below it. */
-  keys(options: KeysOptions = {}): AsyncGenerator<Key, void> {
+  keys(options: ListOptions | KeysOptions = {}): AsyncGenerator<Key, void> {
     return list(this.#core, keySource<T>(), options);
   }
 
@@ -212,7 +212,7 @@ export class Bucket<T> {
   }
 
   /** Returns the `limit` items of `keys` that follow the `cursor` of an earlier page. */
-  async keysPage(options: KeysOptions & PageOptions): Promise<Page<Key>> {
+  async keysPage(options: ListOptions & PageOptions | KeysOptions & PageOptions): Promise<Page<Key>> {
     return readPage(this.#core, keySource<T>(), options);
   }
 
