@@ -27,8 +27,8 @@ pub use bytes::Bytes;
 pub use client::Client;
 #[doc(inline)]
 pub use kv::{
-    BucketHandle, ContextToken, Error, ErrorCode, Json, Kv, LockGuard, NearCache, NearCacheStats, Outcome, ReadAnswer,
-    Session, SiblingView, Value, WriteAnswer, mock::MockKv,
+    BucketHandle, Confirmation, ContextToken, Error, ErrorCode, Json, KeyEntry, Kv, LockGuard, NearCache,
+    NearCacheStats, Outcome, ReadAnswer, Session, SiblingView, Value, WriteAnswer, mock::MockKv,
 };
 #[doc(inline)]
 pub use node::{Builder, Node};

@@ -14,7 +14,9 @@ use super::Client;
 use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
 use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition, PurgeOptions};
+use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::request::RequestContext;
 use crate::protocol::types::Bucket;
 
 impl Client {
@@ -55,6 +57,14 @@ impl Client {
     /// Returns a bucket's effective settings, including those of a cache.
     pub async fn bucket_details(&self, bucket: &Bucket, timeout: Duration) -> Result<BucketDetails, Error> {
         self.send_bucket_request(Request::new(Method::GET, (path(bucket, "")?, Vec::new())), timeout).await
+    }
+
+    /// Returns the settings that a majority of the members has. If none responds, each endpoint is tried only once.
+    pub(super) async fn confirmed_bucket_details(&self, bucket: &Bucket) -> Result<BucketDetails, Error> {
+        let request = Request::new(Method::GET, (path(bucket, "")?, vec![("confirm", "true".into())]));
+        let context = RequestContext { is_optional: true, ..RequestContext::current() };
+        // An attempt of an optional read gets a fifth of the time.
+        context.scope(self.send_bucket_request(request, 5 * CONFIRM_TIMEOUT)).await
     }
 
     /// Creates or updates a bucket. `document` holds its complete settings; most omitted ones revert to the cluster

@@ -23,6 +23,7 @@ use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
 use crate::kv::context_read::lacks_replicas;
+use crate::kv::moment::Moment;
 use crate::kv::{Error, Outcome, wire};
 use crate::platform::request::RequestContext;
 use crate::protocol::pacing::Backoff;
@@ -68,8 +69,8 @@ impl Client {
         timed: bool,
     ) -> Result<SuccessResponse, Error> {
         let inner @ Inner { config, env, .. } = &*self.inner;
-        let called = env.clock.now();
-        let mut targets = self.targets(route, called);
+        let called = Moment::now(&*env.clock);
+        let mut targets = self.targets(route, called.mono);
         if self.probes_endpoints {
             Box::pin(self.put_responder_first(&mut targets)).await;
         }
@@ -83,7 +84,7 @@ impl Client {
             let request = &request;
             let time = time.clamp(Duration::from_millis(1), longest_attempt);
             async move {
-                let age = || request.retry_age.unwrap_or_default().saturating_add(env.clock.now().since(called));
+                let age = || request.retry_age.unwrap_or_default().saturating_add(called.elapsed(&*env.clock));
                 let sent = target.send(inner, request, timed.then_some(time), is_retry.then(age));
                 let late = |_| Err(Failure::NoResponse(format!("{} did not respond in time", target.url(inner))));
                 (at, began, env.timeout(request.wait + time + grace, sent).await.unwrap_or_else(late))

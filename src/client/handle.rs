@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Client, ClientConfig, ClientError};
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, replace_any};
 use crate::kv::ensure::ensure;
-use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
+use crate::kv::{BucketDefaults, BucketHandle, Confirmation, Error, HandleError};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, parse};
 
@@ -38,10 +38,15 @@ impl Client {
         self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
     }
 
-    pub(super) async fn ensure_settings(&self, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
+    pub(super) async fn ensure_settings(
+        &self,
+        bucket: &Bucket,
+        named: &serde_json::Value,
+    ) -> Result<Confirmation, Error> {
         let write = |settings, guard| async move {
             self.set_bucket(bucket, &settings, &guard, CONFIGURE_TIMEOUT).await.map(drop)
         };
-        ensure(&self.inner.env, named, || self.bucket_details(bucket, CONFIGURE_TIMEOUT), write).await
+        let read_confirmed = || self.confirmed_bucket_details(bucket);
+        ensure(&self.inner.env, named, read_confirmed, || self.bucket_details(bucket, CONFIGURE_TIMEOUT), write).await
     }
 }

@@ -647,6 +647,14 @@ impl Kv for Client {
     }
 
     fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.ensure_settings(&bucket, &settings).await.map(|result| result.log(&bucket)) })
+    }
+
+    fn ensure_and_confirm_bucket(
+        &self,
+        bucket: Bucket,
+        settings: serde_json::Value,
+    ) -> BoxFuture<'_, Result<crate::kv::Confirmation, Error>> {
         Box::pin(async move { self.ensure_settings(&bucket, &settings).await })
     }
 }

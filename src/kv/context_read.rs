@@ -66,7 +66,7 @@ impl ContextRead {
             Ok(found) => Ok(Some(found)),
             Err(error) if self.may_miss && lacks_replicas(error.code) => Ok(None),
             Err(error) if lacks_replicas(error.code) => {
-                let detail = format!("cannot read at r={r} what to remove, so nothing was written: {}", error.detail);
+                let detail = format!("cannot read at r={r} what to replace, so nothing was written: {}", error.detail);
                 Err(Error { outcome: Outcome::NotApplied, detail, ..error })
             }
             Err(error) => Err(error),

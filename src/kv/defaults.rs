@@ -46,6 +46,8 @@ pub struct BucketDefaults {
     pub(crate) is_store: bool,
     /// Whether a write without a context replaces only the versions that its replicas have.
     pub(crate) replaces_only_seen: bool,
+    /// Whether a write without a TTL gets the bucket's own.
+    pub(crate) has_ttl: bool,
     /// Longest time for which a cache records the absence of a key.
     pub(crate) negative_ttl: Duration,
 }
@@ -61,6 +63,7 @@ impl Default for BucketDefaults {
             max_clock_drift: None,
             is_store: false,
             replaces_only_seen: true,
+            has_ttl: false,
             negative_ttl: Duration::ZERO,
         }
     }
@@ -82,8 +85,9 @@ impl BucketDefaults {
         let is_store = kind.is_some() && !is_cache;
         let replaces_only_seen =
             !is_cache && !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable));
+        let has_ttl = is_cache || rules.ttl.is_some();
         let BucketRules { w, sloppy, .. } = *rules;
-        Self { r, w, sloppy, needs_context, load_timeout, is_store, replaces_only_seen, ..Self::default() }
+        Self { r, w, sloppy, needs_context, load_timeout, is_store, replaces_only_seen, has_ttl, ..Self::default() }
     }
 
     /// Adds a cache's `negative_ttl`, which its `ttl` limits.
@@ -101,10 +105,10 @@ impl BucketDefaults {
         let blind_writes = parse_blind_writes(&view.blind_writes).unwrap_or(BlindWrites::Reject);
         let r = level(&view.r)?;
         let w = level(&view.w)?;
-        let rules = BucketRules { r, w, blind_writes, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
+        let ttl = view.ttl.as_deref().and_then(|ttl| parse::duration(ttl).ok());
+        let rules = BucketRules { r, w, blind_writes, ttl, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();
-        let ttl = view.ttl.as_deref().and_then(|ttl| parse::duration(ttl).ok());
         Ok(Self::new(&rules, view.kind(), load_timeout).with_negative_ttl(cache, ttl))
     }
 }

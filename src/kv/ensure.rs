@@ -1,22 +1,51 @@
 //! Changes some of a bucket's settings and keeps the others, by a read and a write with its ETag.
+//!
+//! A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it cannot,
+//! its own decide, so that an application can start, and the result is unconfirmed.
 
 use std::time::Duration;
 
 use serde_json::{Map, Value};
+use tracing::warn;
 
 use super::admin::{BucketDetails, Precondition};
 use super::defaults::CONFIGURE_TIMEOUT;
 use super::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
-use crate::protocol::types::{json, parse};
+use crate::protocol::types::{Bucket, json, parse};
 
 /// Shortest time from a write to the read that checks it. Before release 0.6.0, two concurrent writes through
 /// different nodes can both succeed, and only one remains.
 const CHECK_DELAY: Duration = Duration::from_millis(250);
+/// Longest time for which a node waits for a majority to confirm its settings. It delays an application's start.
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this many writes over the same settings, the node reports one in another spelling, or a client restores them.
 const MAX_FUTILE_WRITES: usize = 2;
 
 pub(crate) type Settings = Map<String, Value>;
+
+/// Whether a bucket is known to have the settings that a caller has ensured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use = "unconfirmed settings may not be in force"]
+#[non_exhaustive]
+pub enum Confirmation {
+    /// A majority of the members had the settings during the call.
+    Confirmed,
+    /// The node has the settings, but the majority may have changed them. The node is cut off, or older than release 0.8.0.
+    Unconfirmed,
+}
+
+impl Confirmation {
+    /// Logs an unconfirmed result, for the methods that cannot return it.
+    pub(crate) fn log(self, bucket: &Bucket) {
+        if self == Self::Unconfirmed {
+            warn!(
+                "the settings of bucket {bucket} are unconfirmed and may be outdated: the node reaches no majority, or is \
+                 older than 0.8.0"
+            );
+        }
+    }
+}
 
 /// Adds the `named` settings to a bucket's `own`. A null resets a setting or a region's count.
 pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error> {
@@ -64,13 +93,17 @@ pub(crate) fn holds(own: &Settings, wanted: &Settings) -> bool {
 }
 
 /// Writes until the bucket is configured with the `named` settings. If it already is, one read is enough.
-pub(crate) async fn ensure<Read, Write>(
+///
+/// `read_confirmed` reads what a majority has, and `read` what one node has.
+pub(crate) async fn ensure<ConfirmedRead, Read, Write>(
     env: &Env,
     named: &Value,
+    read_confirmed: impl Fn() -> ConfirmedRead,
     read: impl Fn() -> Read,
     write: impl Fn(Value, Precondition) -> Write,
-) -> Result<(), Error>
+) -> Result<Confirmation, Error>
 where
+    ConfirmedRead: Future<Output = Result<BucketDetails, Error>>,
     Read: Future<Output = Result<BucketDetails, Error>>,
     Write: Future<Output = Result<(), Error>>,
 {
@@ -78,13 +111,18 @@ where
     let mut replaced = Vec::new();
     let mut written_generation = None;
     loop {
-        let before = match read().await {
-            Err(error) if !replaced.is_empty() => return Err(Error { outcome: Outcome::Unknown, ..error }),
-            before => before?,
+        let (before, confirmation) = if !replaced.is_empty() {
+            // A majority has accepted the write.
+            (read().await.map_err(|error| Error { outcome: Outcome::Unknown, ..error })?, Confirmation::Confirmed)
+        } else if let Ok(before) = read_confirmed().await {
+            (before, Confirmation::Confirmed)
+        } else {
+            (read().await?, Confirmation::Unconfirmed)
         };
+
         // Another client has deleted the bucket since the write, and a second write would undo that.
         if !before.view.configured && written_generation.is_some_and(|written| written < before.view.generation) {
-            return Ok(());
+            return Ok(confirmation);
         }
         let own = before.own_settings();
         let mut wanted = merge(own.clone(), named)?;
@@ -94,12 +132,13 @@ where
         }
         let futile_writes = replaced.iter().filter(|earlier| **earlier == own).count();
         if before.view.configured && holds(&own, &wanted) || futile_writes == MAX_FUTILE_WRITES {
-            return Ok(());
+            return Ok(confirmation);
         }
+
         let guard = Precondition { absent: before.view.etag.is_none(), matches: before.view.etag };
         let written = write(wanted.into(), guard).await;
         match written {
-            _ if env.clock.now() >= deadline => return written,
+            _ if env.clock.now() >= deadline => return written.map(|()| Confirmation::Confirmed),
             Ok(()) => {
                 replaced.push(own);
                 written_generation = Some(before.view.generation);

@@ -75,6 +75,11 @@ macro_rules! forward {
     (@ensure_bucket $to:tt) => {
         forward!(@request $to ensure_bucket(bucket: $crate::protocol::types::Bucket, settings: serde_json::Value) -> ());
     };
+    (@ensure_and_confirm_bucket $to:tt) => {
+        forward!(@request $to ensure_and_confirm_bucket(
+            bucket: $crate::protocol::types::Bucket, settings: serde_json::Value
+        ) -> $crate::kv::Confirmation);
+    };
     (@configure_bucket $to:tt) => {
         forward!(@request $to configure_bucket(bucket: $crate::protocol::types::Bucket, settings: serde_json::Value) -> ());
     };
@@ -158,6 +163,6 @@ pub(crate) use lists_through_range;
 #[deny(clippy::missing_trait_methods)]
 impl<K: Kv + ?Sized> Kv for Arc<K> {
     forward!([this => **this] get, put, put_until, delete, submit, list, list_range, changes, transact);
-    forward!([this => **this] elements, append_elements);
+    forward!([this => **this] elements, append_elements, ensure_and_confirm_bucket);
     forward!([this => **this] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch, as_indexes);
 }

@@ -422,6 +422,14 @@ impl Kv for MockKv {
             self.configure_bucket(bucket, super::ensure::merge(own, &settings)?.into()).await
         })
     }
+
+    fn ensure_and_confirm_bucket(
+        &self,
+        bucket: Bucket,
+        settings: serde_json::Value,
+    ) -> BoxFuture<'_, Result<super::Confirmation, Error>> {
+        Box::pin(async move { self.ensure_bucket(bucket, settings).await.map(|()| super::Confirmation::Confirmed) })
+    }
 }
 
 /// Returns the quorum counts for a read at `level`.

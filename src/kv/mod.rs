@@ -40,12 +40,14 @@ pub(crate) mod folders;
 mod forward;
 mod handle;
 pub(crate) mod index;
+pub(crate) mod inheritance;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod keyspace;
 mod lifetime;
 mod list;
 pub(crate) mod mergeable;
 pub mod mock;
+pub(crate) mod moment;
 mod near_cache;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod notifications;
@@ -73,10 +75,11 @@ pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
 pub use elements::ElementPage;
+pub use ensure::Confirmation;
 pub use error::{Error, ErrorCode, ReplicaReport};
 pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
-pub use handle::{Scan, ScanEntry, ScanPage};
+pub use handle::{KeyEntry, Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
@@ -443,5 +446,15 @@ pub trait Kv: Send + Sync {
         let _ = settings;
         let detail = format!("cannot change settings of bucket {bucket}: this Kv implementation lacks ensure_bucket");
         Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    }
+
+    /// Like [`ensure_bucket`](Self::ensure_bucket), and returns whether a majority of the members has confirmed the
+    /// settings. The default implementation never confirms them.
+    fn ensure_and_confirm_bucket(
+        &self,
+        bucket: Bucket,
+        settings: serde_json::Value,
+    ) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        Box::pin(async move { self.ensure_bucket(bucket, settings).await.map(|()| Confirmation::Unconfirmed) })
     }
 }

@@ -20,6 +20,7 @@ use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
 use super::admin::LARGEST_OBJECT;
 use super::cache::is_outage;
+use super::moment::Moment;
 use super::{
     Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Session, SiblingView, Value, WriteAnswer, WriteRequest,
     forward, writes_through_submit,
@@ -27,7 +28,7 @@ use super::{
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::platform::env::{BoxFuture, Clock, SystemClock};
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, Mono, ObjectId};
+use crate::protocol::types::{Bucket, ObjectId};
 use subscriptions::{Checkpoint, Subscriptions};
 
 /// Estimated bytes per entry in the cache's tables and in allocator headers.
@@ -163,7 +164,7 @@ impl NearCache {
 
     /// Returns the key's only value for use in an outage, even if its subscription has been reset.
     pub(super) fn value_in_outage(&self, id: &ObjectId) -> Option<Bytes> {
-        let entry = self.0.entries.get(id).filter(|entry| self.0.clock.now() < entry.fresh_until)?;
+        let entry = self.0.entries.get(id).filter(|entry| entry.is_unexpired(&*self.0.clock))?;
         self.serve_only_value(&entry)
     }
 
@@ -179,9 +180,9 @@ impl NearCache {
     }
 
     fn is_fresh(&self, entry: &Entry) -> bool {
-        let now = self.0.clock.now();
+        let clock = &*self.0.clock;
         let is_current = entry.checkpoint.as_ref().is_none_or(Checkpoint::is_current);
-        now < entry.fresh_until && (is_current || now.0 < entry.retry_at.load(Relaxed))
+        entry.is_unexpired(clock) && (is_current || clock.now().0 < entry.retry_at.load(Relaxed))
     }
 
     fn satisfies(&self, entry: &Entry, options: &ReadOptions) -> bool {
@@ -221,10 +222,10 @@ impl NearCache {
         };
         misses.inc();
         let checkpoint = self.checkpoint(&id.bucket, options.timeout / 4).await;
-        let began = clock.now();
-        options.timeout = options.timeout.saturating_sub(began.since(arrived));
+        let began = Moment::now(&**clock);
+        options.timeout = options.timeout.saturating_sub(began.mono.since(arrived));
         // An outage causes a reset, which must not cost the entries that would have bridged it.
-        let is_usable = |entry: &Arc<Entry>| clock.now() < entry.fresh_until;
+        let is_usable = |entry: &Arc<Entry>| entry.is_unexpired(&**clock);
         let previous = previous.filter(|entry| is_usable(entry) && entry.meets_floor(&options));
         if previous.is_some() {
             // The readers that wait for this one must get the previous entry before they time out.
@@ -282,7 +283,7 @@ impl NearCache {
     }
 
     /// Builds the entry for a response. Its age counts from when the request `began`.
-    fn entry(&self, mut answer: ReadAnswer, began: Mono, checkpoint: Option<Checkpoint>) -> Entry {
+    fn entry(&self, mut answer: ReadAnswer, began: Moment, checkpoint: Option<Checkpoint>) -> Entry {
         for value in answer.siblings.iter_mut().filter_map(|sibling| sibling.value.as_mut()) {
             // A slice would keep its whole network buffer alive.
             value.bytes = Bytes::copy_from_slice(&value.bytes);
@@ -291,11 +292,12 @@ impl NearCache {
         let expiries = answer.siblings.iter().filter_map(|sibling| sibling.expires_at);
         let remaining = expiries.map(|expiry| Duration::from_millis(expiry.0.saturating_sub(now.0)));
         Entry {
-            fresh_until: began + remaining.fold(self.0.max_staleness, Duration::min),
+            began,
+            lifetime: remaining.fold(self.0.max_staleness, Duration::min),
             answer,
             checkpoint,
             retry_at: AtomicU64::new(0),
-            absent_until: AtomicU64::new(0),
+            absent_until_age: AtomicU64::new(0),
         }
     }
 }
@@ -340,7 +342,7 @@ impl Kv for NearCache {
         })
     }
 
-    forward!([this => this.0.source] list, list_range, changes, elements);
+    forward!([this => this.0.source] list, list_range, changes, elements, ensure_and_confirm_bucket);
     forward!([this => this.0.source] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch, as_indexes);
 }
 
@@ -376,28 +378,39 @@ pub(super) struct NotFound<'a> {
 impl NotFound<'_> {
     /// Returns whether the source is known to lack the key.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.cache.0.clock.now().0 < self.entry.absent_until.load(Relaxed)
+        self.age() < Duration::from_micros(self.entry.absent_until_age.load(Relaxed))
     }
 
     /// Records that a later read has found the absence cached for this much longer. An invalidation since then has
     /// removed the entry, so this has no effect on its successor.
     pub(super) fn confirm_for(&self, time: Duration) {
-        self.entry.absent_until.store((self.cache.0.clock.now() + time).0, Relaxed);
+        let age = self.age().saturating_add(time);
+        self.entry.absent_until_age.store(u64::try_from(age.as_micros()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    fn age(&self) -> Duration {
+        self.entry.began.elapsed(&*self.cache.0.clock)
     }
 }
 
 struct Entry {
     answer: ReadAnswer,
-    fresh_until: Mono,
+    /// When the read was sent.
+    began: Moment,
+    lifetime: Duration,
     /// `None` if the bucket has no subscription.
     checkpoint: Option<Checkpoint>,
     /// Time until which the entry is served despite a reset, because fetching it again has failed.
     retry_at: AtomicU64,
-    /// Time until which "not found" also holds for the key's source.
-    absent_until: AtomicU64,
+    /// Age in microseconds until which "not found" also holds for the key's source.
+    absent_until_age: AtomicU64,
 }
 
 impl Entry {
+    fn is_unexpired(&self, clock: &dyn Clock) -> bool {
+        self.began.elapsed(clock) < self.lifetime
+    }
+
     /// Returns whether this is as new as a read requires. Session tokens are opaque, so only an equal one is known to be.
     fn meets_floor(&self, options: &ReadOptions) -> bool {
         options.floor.as_ref().is_none_or(|floor: &FloorToken| *floor == self.answer.floor && !floor.demands_latest())

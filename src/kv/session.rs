@@ -347,7 +347,8 @@ impl<K: Kv> Kv for Session<K> {
     }
 
     forward!([this => this.kv] list, list_range, changes);
-    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, as_watch, as_indexes);
+    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, ensure_and_confirm_bucket);
+    forward!([this => this.kv] as_watch, as_indexes);
 }
 
 impl<K: Kv> CacheKv for Session<K> {

@@ -716,6 +716,7 @@ impl ClientLink {
 impl Kv for ClientLink {
     forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, list_range, changes, transact);
     forward!([this => this.kv, with_latency] elements, append_elements, bucket_defaults, configure_bucket, ensure_bucket);
+    forward!([this => this.kv, with_latency] ensure_and_confirm_bucket);
 
     // Calls through these three would have no latency, and would not wait while the process is paused.
     fn as_cache(&self) -> Option<&dyn CacheKv> {

@@ -1,11 +1,10 @@
 import { batch, type BatchResult } from './batch.js';
-import { BUCKET, CALL, checked, DESCRIPTION, pick, READ } from './checks.js';
+import { CALL, checked } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, required } from './decode.js';
 import { deleteRange } from './delete-range.js';
-import { ensure } from './ensure.js';
-import { ConditionFailedError } from './errors.js';
+import { ensure, logUnconfirmed } from './ensure.js';
 import { dropIndex, ensureIndex, indexes, type IndexStatus } from './indexes.js';
 import { Load } from './load.js';
 import { type Lock, lock, tryLock } from './lock.js';
@@ -40,8 +39,8 @@ import { querySource } from './query.js';
 import type { ChangePage, Entry, Page, ReadResult, Row, WriteResult } from './results.js';
 import { Floors } from './session.js';
 import { changes, count, keysOf, keySource, list, rangeSource, readPage, watch } from './streams.js';
-import { backoff, sleep } from './time.js';
 import { transact, type Transaction, transaction } from './transaction.js';
+import { update } from './update.js';
 
 /** A handle to a bucket, from `Client.bucket`. */
 export class Bucket<T> {
@@ -59,10 +58,16 @@ export class Bucket<T> {
 
   /**
    * Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold.
+   * If they hold on a node that reaches no majority, which may have changed them, it logs a warning and succeeds.
    *
    * `timeoutMs` covers the whole call, and is 30,000 by default.
    */
-  ensure(settings: BucketSettings = {}, options: CallOptions = {}): Promise<void> {
+  async ensure(settings: BucketSettings = {}, options: CallOptions = {}): Promise<void> {
+    if (!(await this.ensureAndConfirm(settings, options))) logUnconfirmed(this.#core.name);
+  }
+
+  /** Like `ensure`, but returns whether a majority of the members has confirmed the settings. */
+  ensureAndConfirm(settings: BucketSettings = {}, options: CallOptions = {}): Promise<boolean> {
     return ensure(this.#core, settings, options);
   }
 
@@ -132,22 +137,15 @@ export class Bucket<T> {
    * Replaces the key's siblings with `change(siblings)`, and returns that value.
    *
    * A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
+   * The value keeps its metadata and expiry, unless the options, the handle or the bucket set them.
    */
-  async update(key: Key, change: (siblings: T[]) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
-    const write = checked(options, [...BUCKET, ...DESCRIPTION]);
-    delete write.r;
-    const read = { ...pick(options, [...CALL, ...READ]), r: await this.#core.versionedLevel(options) };
-    for (let conflicts = 0; ; conflicts++) {
-      const { values, context } = await this.#core.read({ ...read, op: 'get', key });
-      const value = await change(values);
-      try {
-        await this.put(key, value, { ...write, context });
-        return value;
-      } catch (error) {
-        if (!(error instanceof ConditionFailedError)) throw error;
-      }
-      await sleep(backoff(conflicts, 250), this.#core.callOptions(options).signal);
-    }
+  update(key: Key, change: (siblings: T[]) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+    return this.updateEntry(key, ({ values }) => change(values), options);
+  }
+
+  /** Like `update`, but the function gets the whole result of the read, which shows a concurrent delete. */
+  updateEntry(key: Key, change: (current: ReadResult<T>) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+    return update(this.#core, key, change, options);
   }
 
   /** Adds to a number in a counter, linearizable or cache bucket, and returns the sum. */

@@ -8,7 +8,7 @@ export const DESCRIPTION = ['meta', 'contentType'];
 export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
 export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];
 export const RETRY = ['idempotencyKey', 'repeat', 'firstAttemptAt'];
-const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', ...RETRY];
+const WRITE = ['r', ...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', ...RETRY];
 
 /** The fields that each kind of operation can have, besides `op` and `key`. */
 export const FIELDS = {

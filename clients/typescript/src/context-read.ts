@@ -72,7 +72,7 @@ export class ContextRead {
       return code === 'forbidden' && (!this.takesContext || w === 'any') ? undefined : error;
     }
     if (this.mayMiss) return undefined;
-    const detail = `cannot read at r=${r} what to remove; to accept less, pass w to the call: ${error.detail}`;
+    const detail = `cannot read at r=${r} what to remove; to accept less, pass w and no r to the call: ${error.detail}`;
     return new NotAppliedError({ code, detail, reason, requestId, retryAfterMs, mayApply: false });
   }
 }

@@ -16,6 +16,7 @@ import {
 import { type Document, encodeOperation, objectRequest, type Request } from './encode.js';
 import { ConditionFailedError, type ErrorCode, NotAppliedError, unknownIfRepeat } from './errors.js';
 import type { Nodes } from './failover.js';
+import { Moment } from './moment.js';
 import { isSingleReplica, type NearCache } from './near-cache.js';
 import type { BucketOptions, CallOptions, Key, Level, Operation } from './options.js';
 import type { CacheProblemKind } from './problems.js';
@@ -41,7 +42,9 @@ export interface Settings {
   isCache: boolean;
   /** The longest time for which a cache records the absence of a key. */
   negativeTtlMs: number;
-  fetchedAt: number;
+  /** Whether a write without a TTL gets the bucket's own. */
+  hasTtl: boolean;
+  fetchedAt: Moment;
 }
 
 export function decodeSettings({ body }: Reply): Settings {
@@ -55,7 +58,8 @@ export function decodeSettings({ body }: Reply): Settings {
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
-    fetchedAt: performance.now(),
+    hasTtl: role === 'cache' || !!view.ttl,
+    fetchedAt: new Moment(),
   };
 }
 
@@ -102,7 +106,7 @@ export class Core<T> {
 
   async settings(options: CallOptions, { refresh = false } = {}): Promise<Settings> {
     let settings = this.settingsByBucket.get(this.name);
-    if (refresh || !settings || performance.now() - settings.fetchedAt > SETTINGS_LIFETIME_MS) {
+    if (refresh || !settings || settings.fetchedAt.elapsedMs() > SETTINGS_LIFETIME_MS) {
       settings = await this.call({ method: 'GET', path: `/v1/buckets/${this.name}` }, decodeSettings, options);
       this.settingsByBucket.set(this.name, settings);
     }
@@ -212,10 +216,10 @@ export class Core<T> {
     if (skipsRead || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
     const settings = await this.settings(options);
     const w = write.w ?? settings.w;
-    const readLevel = this.defaults.r ?? settings.r;
+    const readLevel = operation.r ?? this.defaults.r ?? settings.r;
     const r = implies(w, readLevel) ? undefined : readLevel;
     // A removal that misses a version has no effect, so only the call itself can accept that.
-    const mayMiss = !removes || ('w' in operation && operation.w !== undefined);
+    const mayMiss = !removes || ('w' in operation && operation.w !== undefined && operation.r === undefined);
     if (!settings.needsContext) {
       const needsFloor = (removes || write.op === 'put') && settings.replacesOnlySeen && r !== undefined;
       return needsFloor ? new ContextRead(write, r, undefined, mayMiss) : undefined;
@@ -227,9 +231,14 @@ export class Core<T> {
     return new ContextRead(write, r, w, mayMiss);
   }
 
-  async run<R>(step: Operation<T> & CallOptions, decode: (result: WireResult, keyB64: string) => R): Promise<R> {
+  /** Runs an operation. `complete` can add fields for which it has no option. */
+  async run<R>(
+    step: Operation<T> & CallOptions,
+    decode: (result: WireResult, keyB64: string) => R,
+    complete = (document: Document) => document,
+  ): Promise<R> {
     const { timeoutMs, signal, ...operation } = step;
-    const document = this.encode(operation);
+    const document = complete(this.encode(operation));
     const { restore } = this.cache;
     const isPlainWrite = ['put', 'delete'].includes(document.op) && !document.if_match && !document.if_none_match;
     if (!isPlainWrite) return this.sendWithContext(step, document, decode);

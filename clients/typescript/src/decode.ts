@@ -88,7 +88,8 @@ function decodeValue({ value, value_b64 }: WireSibling): Uint8Array {
 }
 
 export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: WireResult, codec: Codec<T>): Entry<T> {
-  const live = required('siblings', siblings)
+  const all = required('siblings', siblings);
+  const live = all
     .filter((sibling) => !sibling.deleted)
     .map((sibling) => ({
       data: decodeValue(sibling),
@@ -98,7 +99,8 @@ export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: Wire
     }))
     .map((fields) => toSibling(fields, codec));
   const liveEtag = live.length > 0 ? (etag ?? undefined) : undefined;
-  return new Entry(decodeKey(keyB64), live, liveEtag, undefined, decodeExplain(explain));
+  const hasDelete = live.length > 0 && live.length < all.length;
+  return new Entry(decodeKey(keyB64), live, liveEtag, undefined, decodeExplain(explain), hasDelete);
 }
 
 export function decodeRead<T>(keyB64: string, result: WireResult, codec: Codec<T>): ReadResult<T> {

@@ -20,6 +20,7 @@ export interface Document extends Patch {
   durable?: number;
   repair?: 'async';
   ttl?: string;
+  expires_at?: string;
   context?: string;
   floor?: string;
   if_match?: string;
@@ -113,7 +114,9 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   return {
     op: op === 'increment' ? 'patch' : op,
     key_b64: encodeKey(key),
-    ...{ r, w, sloppy, durable, meta, set, clear, explain },
+    // For a write, it is the level of the read before it.
+    r: op === 'get' ? r : undefined,
+    ...{ w, sloppy, durable, meta, set, clear, explain },
     increment: op === 'increment' ? (increment ?? 1) : increment,
     ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
     ...(op === 'put' && {
@@ -131,7 +134,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
 }
 
 export function objectRequest(bucket: string, document: Document): Request {
-  const { op, key_b64, r, w, sloppy, durable, repair, ttl, if_match, value_b64 } = document;
+  const { op, key_b64, r, w, sloppy, durable, repair, ttl, expires_at, if_match, value_b64 } = document;
   const headers: Request['headers'] = {
     'quorate-context': document.context,
     'quorate-floor': document.floor,
@@ -147,7 +150,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     method: op.toUpperCase(),
     // A key in the path would be subject to URL normalisation, such as the removal of `..`.
     path: `/v1/kv/${bucket}`,
-    query: { key_b64, r, w, sloppy, durable, repair, ttl },
+    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at },
     headers,
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',

@@ -4,6 +4,9 @@
 // writes at the same moment can both succeed before release 0.6.0, and the later wins. The settings are therefore read
 // again after a write.
 //
+// A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it
+// cannot, its own decide, so that an application can start, and the result is unconfirmed.
+//
 // A client remembers the settings of its caches. If the cluster loses one, the name becomes a store bucket, which would
 // keep cached values permanently and could then not become a cache. The client therefore creates it again.
 
@@ -136,15 +139,22 @@ function merge(own: WireSettings, reset: string[], named: WireSettings, nameOf =
   return merged;
 }
 
-export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
+/** Returns whether a majority has confirmed the settings. */
+export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<boolean> {
   try {
-    await writeUntilSet(core, settings, options);
+    const isConfirmed = await writeUntilSet(core, settings, options);
+    remember(core, settings);
+    return isConfirmed;
   } catch (error) {
     // An outage does not show that the settings are invalid.
     if (isOutage(error)) remember(core, settings);
     throw error;
   }
-  remember(core, settings);
+}
+
+export function logUnconfirmed(bucket: string): void {
+  const cause = 'the node reaches no majority, or is older than 0.8.0';
+  console.warn(`quorate: the settings of bucket ${bucket} are unconfirmed and may be outdated: ${cause}`);
 }
 
 function remember<T>(core: Core<T>, settings: BucketSettings): void {
@@ -171,7 +181,7 @@ async function restore<T>(core: Core<T>): Promise<void> {
   }
 }
 
-async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
+async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<boolean> {
   const { given, reset } = split(settings);
   const named: WireSettings = Object.fromEntries(given.map(encode));
   const { timeoutMs = DEFAULT_TIMEOUT_MS } = checked(options, CALL);
@@ -186,10 +196,22 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
   };
   const replaced: string[] = [];
   let writtenGeneration = Infinity;
-  const writeIfNeeded = async (): Promise<boolean> => {
-    const readTimeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, timeLeft());
-    const read = { method: 'GET', path };
-    const { etag, own, generation } = await core.call(read, decode, { timeoutMs: readTimeoutMs, signal });
+  const read = async () => {
+    const readTimeoutMs = core.defaults.timeoutMs ?? core.nodes.timeoutMs;
+    const within = (ms: number) => ({ timeoutMs: Math.min(readTimeoutMs, ms), signal });
+    // A write has needed a majority too.
+    const hasWritten = replaced.length > 0;
+    if (!hasWritten) {
+      try {
+        const request = { method: 'GET', path, query: { confirm: true }, isOptional: true };
+        return { ...(await core.call(request, decode, within(timeLeft() / 2))), isConfirmed: true };
+      } catch (error) {
+        if (!(error instanceof RequestError)) throw error;
+      }
+    }
+    return { ...(await core.call({ method: 'GET', path }, decode, within(timeLeft()))), isConfirmed: hasWritten };
+  };
+  const writeIfNeeded = async ({ etag, own, generation }: ReturnType<typeof decode>): Promise<boolean> => {
     // Another client has deleted the bucket since the write, and a second write would undo that.
     if (!etag && generation > writtenGeneration) return false;
     const merged = merge(own, reset, named);
@@ -210,7 +232,9 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
   for (let conflicts = 0; ; ) {
     let delay = CHECK_DELAY_MS * (0.5 + Math.random());
     try {
-      if (!(await writeIfNeeded()) || 2 * delay >= timeLeft()) return;
+      const view = await read();
+      if (!(await writeIfNeeded(view))) return view.isConfirmed;
+      if (2 * delay >= timeLeft()) return true;
       mayApply = true;
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;

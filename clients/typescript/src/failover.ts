@@ -118,7 +118,9 @@ export class Nodes {
       const longest = request.isOptional ? Math.max((deadline - began) / 5, MIN_OPTIONAL_WAIT_MS) : Infinity;
       const limit = Math.min(share, longest, MAX_NODE_TIMEOUT_MS);
       if (mayApply || request.firstAttemptAt) {
-        request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(started - began)}` } };
+        // The monotonic clock may have stood still while the machine slept.
+        const age = Math.max(started - began, Date.now() - firstAttemptAt);
+        request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(age)}` } };
       }
       const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
       if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply, node: node.index };

@@ -176,7 +176,7 @@ export class Load<T> {
     const { near, floors } = this.core;
     if (!near || near.isClosed || !this.core.readsNear(this.#readDocument())) return undefined;
     const entry = near.table.entry(this.core.objectName(this.#keyB64));
-    const isUsable = entry && performance.now() < entry.freshUntil && entry.meets(floors?.get(this.#keyB64) ?? []);
+    const isUsable = entry && !entry.isExpired() && entry.meets(floors?.get(this.#keyB64) ?? []);
     return isUsable ? entry : undefined;
   }
 
@@ -189,7 +189,10 @@ export class Load<T> {
     const near = await this.#observe(nearRead(this.core, this.key, { ...this.#read, ...this.#call }));
     if (!near || near.siblings.length > 1) return undefined;
     const [only] = near.siblings;
-    if (!only) return performance.now() < (this.#nearEntry()?.absentUntil ?? 0) ? { value: undefined } : undefined;
+    if (!only) {
+      const entry = this.#nearEntry();
+      return entry && entry.began.elapsedMs() < entry.absentUntil ? { value: undefined } : undefined;
+    }
     return Date.now() < (only.expiresAt?.getTime() ?? Infinity) ? this.#decode(only.data) : undefined;
   }
 
@@ -220,7 +223,9 @@ export class Load<T> {
       if (isMiss(found)) return { miss: found };
       const [latest] = found.result.siblings;
       if (!latest) {
-        if (nearEntry && isHit(found)) await this.#confirmAbsence(nearEntry, performance.now() - (found.ageMs ?? 0));
+        if (nearEntry && isHit(found)) {
+          await this.#confirmAbsence(nearEntry, nearEntry.began.elapsedMs() - (found.ageMs ?? 0));
+        }
         return { value: undefined };
       }
       this.core.forget([this.#keyB64]);

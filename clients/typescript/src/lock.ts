@@ -8,6 +8,7 @@ import { CALL, checked } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { ConditionFailedError, LockLostError, RequestError, UnknownOutcomeError } from './errors.js';
+import { Moment } from './moment.js';
 import type { CallOptions, Key, LockOptions } from './options.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, sleep } from './time.js';
@@ -16,9 +17,6 @@ import { backoff, checkDuration, sleep } from './time.js';
 const POLL_INTERVAL_MS = 250;
 /** A delete fails if a renewal whose response was lost has applied first. */
 const RELEASE_ATTEMPTS = 3;
-
-/** Reads both clocks, because the monotonic one may stand still while the machine is suspended. */
-const now = () => ({ monotonic: performance.now(), wall: Date.now() });
 
 /** A lock's key and settings. */
 interface Target {
@@ -46,7 +44,7 @@ async function ownVersion({ core, key }: Target, id: string, options: CallOption
 }
 
 async function tryAcquire(target: Target, signal: AbortSignal | undefined): Promise<Lock | undefined> {
-  const [{ core, key, ttlMs }, id, sentAt] = [target, randomId(), now()];
+  const [{ core, key, ttlMs }, id, sentAt] = [target, randomId(), new Moment()];
   let version: string | undefined;
   try {
     version = (await core.write({ op: 'put', key, value: id, ttlMs, ifAbsent: true, signal })).etag;
@@ -96,7 +94,7 @@ export class Lock {
     private readonly target: Target,
     private readonly id: string,
     private version: string,
-    private renewedAt: ReturnType<typeof now>,
+    private renewedAt: Moment,
   ) {
     this.fencingToken = version;
     this.renewing = this.keepRenewing().catch((error: unknown) => this.ended.abort(error));
@@ -104,8 +102,7 @@ export class Lock {
 
   /** The time for which the lock is held even if no renewal succeeds, or 0. */
   get remainingMs(): number {
-    const { monotonic, wall } = now();
-    const remaining = this.target.leaseMs - Math.max(monotonic - this.renewedAt.monotonic, wall - this.renewedAt.wall);
+    const remaining = this.target.leaseMs - this.renewedAt.elapsedMs();
     if (remaining <= 0) this.ended.abort(this.lostError());
     return this.signal.aborted ? 0 : remaining;
   }
@@ -140,7 +137,7 @@ export class Lock {
 
   private async renew(): Promise<void> {
     const target = { ...this.target, core: this.target.core.inBackground() };
-    const [{ core, key, ttlMs }, sentAt] = [target, now()];
+    const [{ core, key, ttlMs }, sentAt] = [target, new Moment()];
     // Leave time for further attempts if a node is frozen.
     const timeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, Math.max(this.remainingMs / 3, 1));
     const options = { timeoutMs, signal: this.signal };

@@ -5,6 +5,7 @@ import type { Core } from './core.js';
 import { decodeRead, type SingleResult, toSibling } from './decode.js';
 import type { Document } from './encode.js';
 import { isOutage, NotAppliedError, RequestError } from './errors.js';
+import { Moment } from './moment.js';
 import { isSingleReplica, type NearCache } from './near-cache.js';
 import { Cached } from './near-table.js';
 import type { Key, ReadOptions } from './options.js';
@@ -53,7 +54,8 @@ export async function nearRead<T>(core: Core<T>, key: Key, options: ReadOptions)
     const copy = { data: data.slice(), contentType, meta: { ...meta }, expiresAt: expiresAt && new Date(expiresAt) };
     return toSibling(copy, core.codec);
   });
-  return new ReadResult(new Entry(result.key.slice(), siblings, result.etag), result.context);
+  const copy = new Entry(result.key.slice(), siblings, result.etag, undefined, undefined, result.hasConcurrentDelete);
+  return new ReadResult(copy, result.context);
 }
 
 /** Returns the entry, and whether this read has got it from a node. */
@@ -62,7 +64,7 @@ async function findOrFetch(read: Read): Promise<{ entry: Cached; isFetched: bool
   const { table } = read.near;
   const name = core.objectName(document.key_b64);
   const floors = core.floors?.get(document.key_b64) ?? [];
-  const arrived = performance.now();
+  const arrived = new Moment();
   const fromMemory = (entry: Cached) => {
     entry.isUsed = true;
     core.floors?.record(document.key_b64, floors, entry.floor);
@@ -71,7 +73,7 @@ async function findOrFetch(read: Read): Promise<{ entry: Cached; isFetched: bool
   for (;;) {
     const stored = table.entry(name);
     const previous = stored?.meets(floors) ? stored : undefined;
-    if (previous?.isFresh(performance.now())) {
+    if (previous?.isFresh(new Moment())) {
       table.counts.hits++;
       return fromMemory(previous);
     }
@@ -101,19 +103,19 @@ async function findOrFetch(read: Read): Promise<{ entry: Cached; isFetched: bool
 /** Reads a key. An outage causes a reset, which must not cost the `previous` entry that would have bridged it. */
 async function fetchEntry({ core, near, document, deadline, signal }: Read, previous?: Cached): Promise<Cached> {
   const epoch = await near.epoch(core.name, (deadline - performance.now()) / 4);
-  const began = performance.now();
+  const began = new Moment();
   const decode = (body: SingleResult) => {
     const result = decodeRead(document.key_b64, body, bytes);
-    const lifetimes = result.siblings.map(({ expiresAt }) => (expiresAt?.getTime() ?? Infinity) - Date.now());
-    return new Cached(result, body.floor, began + Math.max(Math.min(near.maxStalenessMs, ...lifetimes), 0), epoch);
+    const lifetimes = result.siblings.map(({ expiresAt }) => (expiresAt?.getTime() ?? Infinity) - began.wall);
+    return new Cached(result, body.floor, began, Math.max(Math.min(near.maxStalenessMs, ...lifetimes), 0), epoch);
   };
   // The readers that wait for this one must get the previous entry before they time out.
-  const timeoutMs = Math.max(deadline - began, 1) / (previous && began < previous.freshUntil ? 2 : 1);
+  const timeoutMs = Math.max(deadline - began.monotonic, 1) / (previous && !previous.isExpired() ? 2 : 1);
   try {
     return await core.send(document, decode, { timeoutMs, signal });
   } catch (error) {
-    if (!(isOutage(error) && previous && performance.now() < previous.freshUntil)) throw error;
-    previous.retryAt = performance.now() + REFETCH_DELAY_MS;
+    if (!isOutage(error) || !previous || previous.isExpired()) throw error;
+    previous.retryAt = previous.began.elapsedMs() + REFETCH_DELAY_MS;
     return previous;
   }
 }

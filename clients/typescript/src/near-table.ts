@@ -1,5 +1,6 @@
 // The entries of a near cache, and the reads in flight that may fill it.
 
+import type { Moment } from './moment.js';
 import type { ReadResult } from './results.js';
 import { LATEST } from './session.js';
 import { Latch } from './time.js';
@@ -16,10 +17,10 @@ export interface Epoch {
   isCurrent: boolean;
 }
 
-/** A response. Its times are those of `performance.now()`. */
+/** A response. Its times are ages, in milliseconds since the read was sent. */
 export class Cached {
   /** The time until which it is served despite a reset, because fetching it again has failed. */
-  retryAt = 0;
+  retryAt = -Infinity;
   /** The time until which a key without a value is known to be missing from its source too. */
   absentUntil = 0;
   /** Whether it was read since eviction last passed it. */
@@ -28,13 +29,19 @@ export class Cached {
   constructor(
     readonly result: ReadResult<Uint8Array>,
     readonly floor: string,
+    readonly began: Moment,
     readonly freshUntil: number,
     /** The epoch in which the read was sent. */
     readonly epoch: Epoch,
   ) {}
 
-  isFresh(now: number): boolean {
-    return now < this.freshUntil && (this.epoch.isCurrent || now < this.retryAt);
+  isExpired(): boolean {
+    return this.began.elapsedMs() >= this.freshUntil;
+  }
+
+  isFresh(now: Moment): boolean {
+    const age = now.since(this.began);
+    return age < this.freshUntil && (this.epoch.isCurrent || age < this.retryAt);
   }
 
   /** Returns whether this is as new as a session requires. Only an equal token is known to be. */
@@ -131,7 +138,7 @@ export class Table {
   #store(name: string, entry: Cached): void {
     this.#drop(name);
     const size = entry.size(name);
-    if (size > this.maxBytes || performance.now() >= entry.freshUntil) return;
+    if (size > this.maxBytes || entry.isExpired()) return;
     if (this.#bytes + size > this.maxBytes) this.#evictTo(Math.max(this.maxBytes * (1 - EVICTED_SHARE) - size, 0));
     this.#entries.set(name, entry);
     this.#bytes += size;

@@ -54,6 +54,8 @@ export interface NearCacheOptions {
 }
 
 export interface DeleteOptions extends WriteLevels {
+  /** The level of the read that finds the values to replace. */
+  r?: Level;
   context?: string;
   /** Sends no context, instead of reading one first. */
   blind?: boolean;

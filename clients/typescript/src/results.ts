@@ -18,6 +18,9 @@ const equal = (a: Uint8Array, b: Uint8Array) => a.length === b.length && a.every
 
 /** The state of a key. */
 export class Entry<T> {
+  /** Whether a delete was concurrent with the values, and therefore did not remove them. */
+  readonly hasConcurrentDelete: boolean;
+
   constructor(
     /** A string if the key is valid UTF-8. */
     readonly key: Key,
@@ -29,7 +32,10 @@ export class Entry<T> {
     readonly context?: string,
     /** Set with `explain: true`. The entries of a listing's page, or of a transaction, share one. */
     readonly explain?: Explain,
-  ) {}
+    hasConcurrentDelete?: boolean,
+  ) {
+    this.hasConcurrentDelete = hasConcurrentDelete ?? false;
+  }
 
   get exists(): boolean {
     return this.siblings.length > 0;
@@ -56,7 +62,7 @@ export class ReadResult<T> extends Entry<T> {
     entry: Entry<T>,
     override readonly context: string,
   ) {
-    super(entry.key, entry.siblings, entry.etag, context, entry.explain);
+    super(entry.key, entry.siblings, entry.etag, context, entry.explain, entry.hasConcurrentDelete);
   }
 }
 
@@ -67,7 +73,7 @@ export class Row<T> extends Entry<T> {
     /** The matching value of each indexed field. An integer that a `number` cannot hold safely is a `bigint`. */
     readonly term: Scalar[],
   ) {
-    super(entry.key, entry.siblings, entry.etag, entry.context, entry.explain);
+    super(entry.key, entry.siblings, entry.etag, entry.context, entry.explain, entry.hasConcurrentDelete);
   }
 }
 

@@ -48,7 +48,7 @@ interface WireChangePage {
 const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain) =>
   items.map(({ key, key_b64, etag, values, context }) => {
     const entry = decodeEntry(key_b64 ?? encodeKey(required('key', key)), { siblings: values ?? [], etag }, codec);
-    return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
+    return new Entry(entry.key, entry.siblings, entry.etag, context, explain, entry.hasConcurrentDelete);
   });
 
 export const encodePrefix = (prefix: Key | undefined) =>

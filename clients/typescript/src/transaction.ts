@@ -5,7 +5,8 @@ import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, type Reply, required, type WireSibling } from './decode.js';
 import { encodeKey, fromBase64, toBase64 } from './encode.js';
-import { ConditionFailedError, unknownIfRepeat } from './errors.js';
+import { ConditionFailedError, NotAppliedError, unknownIfRepeat } from './errors.js';
+import { Inheritance } from './inheritance.js';
 import { formatJson } from './json.js';
 import type {
   CallOptions,
@@ -17,11 +18,12 @@ import type {
 } from './options.js';
 import type { Entry } from './results.js';
 import { LATEST } from './session.js';
-import { backoff, sleep } from './time.js';
+import { backoff, formatDuration, sleep } from './time.js';
 
 interface WireOperation extends WireSibling {
   op: string;
   key_b64: string;
+  ttl?: string;
 }
 
 interface WireResult extends WireSibling {
@@ -29,11 +31,12 @@ interface WireResult extends WireSibling {
   value?: string | null;
 }
 
-function encode<T>(core: Core<T>, operation: TransactionOperation<T>): WireOperation {
+function encode<T>(core: Core<T>, operation: TransactionOperation<T>, inherited?: Inheritance): WireOperation {
   checked(operation, ['op', 'key', 'value', 'amount', 'ttlMs', ...DESCRIPTION]);
-  const document = core.encode(operation);
+  let document = core.encode(operation);
+  if (inherited && operation.op === 'put') document = inherited.complete(document, operation);
   const fields = { ...document, op: operation.op, amount: document.increment };
-  return pick(fields, ['op', 'key_b64', 'value_b64', 'content_type', 'meta', 'ttl', 'amount']);
+  return pick(fields, ['op', 'key_b64', 'value_b64', 'content_type', 'meta', 'ttl', 'expires_at', 'amount']);
 }
 
 function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions): Promise<Entry<T>[]> {
@@ -76,11 +79,24 @@ export async function transact<T>(
   return send(core, ops, checked(options, [...CALL, 'conditions', ...RETRY, 'explain']));
 }
 
+/** A node before release 0.8.0 takes no fixed expiry in a transaction, and then gets the remaining time. */
+async function sendWithExpiries<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions): Promise<void> {
+  try {
+    await send(core, ops, options);
+  } catch (error) {
+    const isRejected = error instanceof NotAppliedError && error.code === 'bad_parameter';
+    if (!isRejected || !ops.some(({ expires_at }) => expires_at)) throw error;
+    const withTtl = ({ expires_at, ...op }: WireOperation) =>
+      expires_at ? { ...op, ttl: formatDuration(Date.parse(expires_at) - Date.now()) } : op;
+    await send(core, ops.map(withTtl), options);
+  }
+}
+
 /** One run of a transaction's function. Its reads become the conditions of its writes. */
 export interface Transaction<T> {
   /** Returns the key's value, or the one that this transaction has written. */
   get(key: Key): Promise<T | undefined>;
-  /** Stores a value at the commit. */
+  /** Stores a value at the commit. If the key was read, it keeps its metadata and expiry, as in `Bucket.update`. */
   put(key: Key, value: T, options?: TransactionPutOptions): void;
   /** Removes a value at the commit. */
   delete(key: Key): void;
@@ -97,24 +113,37 @@ export async function transaction<T, R>(
   for (let conflicts = 0; ; conflicts++) {
     const reads = new Map<string, Entry<T>>();
     const writes = new Map<string, WireOperation>();
+    const inherited = new Map<string, Inheritance>();
     const run: Transaction<T> = {
       async get(key) {
         const id = encodeKey(key);
         const write = writes.get(id);
         if (write) return write.op === 'put' ? core.codec.decode(fromBase64(write.value_b64!)) : undefined;
+        const settings = await core.settings(options);
         const entry = reads.get(id) ?? (await core.read({ ...options, op: 'get', key, r: 'quorum' }));
-        if (!reads.has(id)) reads.set(id, entry);
+        if (!reads.has(id)) {
+          reads.set(id, entry);
+          inherited.set(id, new Inheritance(entry, settings));
+        }
         return reads.get(id)!.value;
       },
-      put: (key, value, given) => void writes.set(encodeKey(key), encode(core, { ...given, op: 'put', key, value })),
-      delete: (key) => void writes.set(encodeKey(key), encode(core, { op: 'delete', key })),
+      put(key, value, given) {
+        const id = encodeKey(key);
+        writes.set(id, encode(core, { ...given, op: 'put', key, value }, inherited.get(id)));
+      },
+      delete(key) {
+        const id = encodeKey(key);
+        // A later put creates a new value.
+        inherited.delete(id);
+        writes.set(id, encode(core, { op: 'delete', key }));
+      },
     };
     const result = (async () => body(run))();
     // An error too may be the result of reads that do not belong together, so they are checked in either case.
     await result.catch(() => writes.clear());
     const conditions = [...reads.values()].map(unchanged);
     try {
-      if (reads.size + writes.size > 0) await send(core, [...writes.values()], { ...options, conditions });
+      if (reads.size + writes.size > 0) await sendWithExpiries(core, [...writes.values()], { ...options, conditions });
       return result;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;

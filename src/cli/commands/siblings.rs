@@ -20,8 +20,9 @@ use crate::cli::support::object_io::{
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
 use crate::client::Client;
 use crate::kv::admin::{OwnerView, Owners};
+use crate::kv::inheritance::Inheritance;
 use crate::kv::wire::Envelope;
-use crate::kv::{Kv, Lifetime, ReadAnswer, SiblingView, Value, WriteOptions};
+use crate::kv::{Kv, Lifetime, ReadAnswer, SiblingView, Value, WriteOptions, WriteRequest};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::protocol::quorum::Level;
@@ -42,6 +43,9 @@ pub(super) const RESOLVE: &str = "\
 Overwrites only the siblings you saw. `quorate siblings` prints their numbers and the tag for --seen. If the key has
 changed since, nothing is written. A concurrent write is kept as a new sibling. Both cases exit with 5. Without --seen
 the command lists the siblings and prompts; --delete without --seen deletes all siblings it finds.
+
+A new value keeps the metadata and media type of the newest sibling. It expires when the last sibling would have, unless
+the bucket has a ttl.
 
 Examples:
   quorate resolve carts alice                             prompt for the sibling to keep
@@ -171,28 +175,30 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         }
         _ => {}
     }
-    let (value, ttl) = match (given, args.delete) {
-        (Some(value), _) => (Some(Value { content_type: args.content_type.clone(), ..value }), Lifetime::UNSPECIFIED),
-        (None, true) => (None, Lifetime::UNSPECIFIED),
+    let options = WriteOptions {
+        context: Some(seen.context.clone()),
+        explain: args.explain,
+        ..levels.write_options(args.connection.timeout)
+    };
+    let request = match (given, args.delete) {
+        (Some(value), _) => {
+            let defaults = client.bucket_defaults(id.bucket.clone(), args.connection.timeout).await;
+            let inherited =
+                Inheritance::of(&seen.siblings, defaults.map_err(|error| Failure::from_read_error(&error))?);
+            let value = inherited.describe(Value { content_type: args.content_type.clone(), ..value });
+            inherited.apply_expiry(WriteRequest::put(id.clone(), value).with_options(options))
+        }
+        (None, true) => WriteRequest::delete(id.clone()).with_options(options),
         (None, false) => {
             let take = match args.take {
                 Some(take) => take,
                 None => prompt_for_sibling(&id, &seen)?,
             };
-            select_sibling(&id, &seen, take)?
+            keep_sibling(&id, &seen, take, options)?
         }
     };
-    let options = WriteOptions {
-        context: Some(seen.context.clone()),
-        ttl,
-        explain: args.explain,
-        ..levels.write_options(args.connection.timeout)
-    };
-    let answer = match value {
-        Some(value) => client.put(id.clone(), value, options).await,
-        None => client.delete(id.clone(), options).await,
-    };
-    let answer = answer.map_err(|error| Failure::from_write_error(&error))?;
+
+    let answer = client.submit(request).await.map_err(|error| Failure::from_write_error(&error))?;
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
@@ -208,19 +214,18 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the value and remaining TTL of sibling number `take` (from 1), keeping its content type and metadata.
-fn select_sibling(id: &ObjectId, seen: &ReadAnswer, take: usize) -> Result<(Option<Value>, Lifetime), Failure> {
+/// Returns the write that repeats sibling number `take` (from 1), with its content type, metadata and expiry.
+fn keep_sibling(id: &ObjectId, seen: &ReadAnswer, take: usize, options: WriteOptions) -> Result<WriteRequest, Failure> {
     let Some(sibling) = take.checked_sub(1).and_then(|at| seen.siblings.get(at)) else {
         let text = format!("{id} has siblings 1 to {}, got {take}", seen.siblings.len());
         return Err(Failure::new(Exit::Usage, text, format!("list the siblings:\n{}", siblings_command(id))));
     };
-    let now = Env::real().clock.wall();
-    let ttl = match sibling.expires_at {
-        _ if sibling.value.is_none() => Lifetime::UNSPECIFIED,
-        None => Lifetime::Forever,
-        Some(at) => Lifetime::For(Duration::from_millis(at.0.saturating_sub(now.0).max(1))),
-    };
-    Ok((sibling.value.clone(), ttl))
+
+    let is_permanent = sibling.value.is_some() && sibling.expires_at.is_none();
+    let ttl = if is_permanent { Lifetime::Forever } else { Lifetime::UNSPECIFIED };
+    let request = WriteRequest::delete(id.clone()).with_options(WriteOptions { ttl, ..options });
+    let Some(value) = sibling.value.clone() else { return Ok(request) };
+    Ok(WriteRequest { value: Some(value), expires_at: sibling.expires_at, ..request })
 }
 
 /// Prompts for the number of the sibling to keep. Fails if stdin is not a terminal.
@@ -302,16 +307,19 @@ mod tests {
     fn selected_sibling_keeps_value_and_ttl() {
         let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("k").unwrap());
         let mut seen = seen();
-        let (value, ttl) = select_sibling(&id, &seen, 1).unwrap();
-        assert_eq!((value, ttl), (seen.siblings[0].value.clone(), Lifetime::Forever));
-        assert_eq!(select_sibling(&id, &seen, 2).unwrap(), (None, Lifetime::UNSPECIFIED));
+        let keep = |seen: &ReadAnswer, take| {
+            let request = keep_sibling(&id, seen, take, WriteOptions::default());
+            request.map(|request| (request.value, request.options.ttl, request.expires_at))
+        };
+        let tea = seen.siblings[0].value.clone();
+        assert_eq!(keep(&seen, 1).unwrap(), (tea.clone(), Lifetime::Forever, None));
+        assert_eq!(keep(&seen, 2).unwrap(), (None, Lifetime::UNSPECIFIED, None));
         for none in [0, 3] {
-            assert_eq!(select_sibling(&id, &seen, none).unwrap_err().exit, Exit::Usage);
+            assert_eq!(keep(&seen, none).unwrap_err().exit, Exit::Usage);
         }
-        seen.siblings[0].expires_at = Some(Env::real().clock.wall() + Duration::from_secs(3600));
-        let (_, ttl) = select_sibling(&id, &seen, 1).unwrap();
-        let Lifetime::For(left) = ttl else { panic!("{ttl:?}") };
-        assert!(left <= Duration::from_secs(3600) && left > Duration::from_secs(60), "{left:?}");
+
+        seen.siblings[0].expires_at = Some(Wall(7));
+        assert_eq!(keep(&seen, 1).unwrap(), (tea, Lifetime::UNSPECIFIED, Some(Wall(7))));
     }
 
     #[test]

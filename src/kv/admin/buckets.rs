@@ -600,6 +600,10 @@ pub trait BucketAdmin: Send + Sync {
     ) -> Option<BoxFuture<'a, Result<(), Error>>> {
         None
     }
+    /// Fetches the settings of all buckets from a majority of the members. The default implementation rejects the request.
+    fn confirm_settings(&self, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, "this node cannot confirm bucket settings")) })
+    }
     /// Returns a bucket's effective settings, whether or not it is configured.
     fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error>;
     /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{BucketHandle, Codec, HandleError, Json, sole_value};
+use crate::kv::inheritance::Inheritance;
 use crate::kv::{
     Condition, ETag, Error, ErrorCode, Lifetime, Outcome, ReadOptions, Value, Version, WriteAnswer, WriteRequest,
 };
@@ -16,6 +18,20 @@ use crate::protocol::quorum::Level;
 /// Delay before an update that lost to another writer tries again.
 pub(super) const CONFLICT_BACKOFF: Backoff =
     Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(100) };
+
+/// A key's value, as a quorum has it.
+pub(super) struct Versioned {
+    pub(super) bytes: Bytes,
+    pub(super) version: Version,
+    pub(super) inherited: Inheritance,
+}
+
+impl Versioned {
+    /// Returns the condition that the key is still in the state that was `read`.
+    pub(super) fn unchanged(read: Option<&Self>) -> Condition {
+        read.map_or(Condition::Absent, |read| Condition::Version(read.version))
+    }
+}
 
 impl BucketHandle {
     /// Stores a value and returns its version, or fails with [`HandleError::ConditionFailed`] if the key has a value.
@@ -66,17 +82,12 @@ impl<C: Codec> BucketHandle<C> {
     /// Returns the key's value and the version to pass to `compare_and_set`. It reads a quorum whatever the handle's
     /// level, and bypasses a near cache.
     pub async fn get_with_version(&self, key: &str) -> Result<Option<(C::Item, Version)>, HandleError> {
-        let options = ReadOptions { r: Level::Quorum, ..self.overrides.read(self.defaults().await?) };
-        let found = self.kv.get(self.id(key)?, options).await?;
-        let version = found.etag.map(ETag::version);
-        sole_value(key, found)?
-            .zip(version)
-            .map(|(bytes, version)| Ok((Self::decode(key, bytes)?, version)))
-            .transpose()
+        let Some(read) = self.read_versioned(key).await? else { return Ok(None) };
+        Ok(Some((Self::decode(key, read.bytes)?, read.version)))
     }
 
     /// Replaces the key's value with the result of `change`, and returns that result. If `change` returns `None`,
-    /// nothing is written.
+    /// nothing is written. The result keeps the expiry and metadata, as in [`update`](Self::update).
     ///
     /// If another client writes first, `change` is called again with the newer value, without a limit. A write whose
     /// [outcome](HandleError::outcome) is unknown is never repeated, so the change applies at most once.
@@ -99,13 +110,21 @@ impl<C: Codec> BucketHandle<C> {
     ) -> Result<Option<C::Item>, HandleError> {
         let mut conflicts = 0;
         loop {
-            let (current, version) = self.get_with_version(key).await?.unzip();
+            let read = self.read_versioned(key).await?;
+            let condition = Versioned::unchanged(read.as_ref());
+            let (bytes, inherited) = read.map(|read| (read.bytes, read.inherited)).unzip();
+            let current = bytes.map(|bytes| Self::decode(key, bytes)).transpose()?;
             let Some(changed) = change(current) else { return Ok(None) };
-            let value = C::encode(&changed).map_err(HandleError::Encode)?;
-            match self.put_if(key, version.map_or(Condition::Absent, Condition::Version), value).await {
+
+            let inherited = inherited.unwrap_or_default();
+            let value = inherited.describe_encoded(C::encode(&changed).map_err(HandleError::Encode)?);
+            let mut request = WriteRequest::put(self.id(key)?, value).with_condition(condition);
+            request.expires_at = inherited.expiry(self.overrides.ttl);
+            match self.submit(key, request).await {
                 Err(HandleError::ConditionFailed { .. }) => {}
                 result => return result.map(|_| Some(changed)),
             }
+
             let env = self.env();
             env.clock.sleep(CONFLICT_BACKOFF.delay(conflicts, env.entropy.u64())).await;
             conflicts = conflicts.saturating_add(1);
@@ -127,6 +146,16 @@ impl<C> BucketHandle<C> {
     pub async fn compare_and_delete(&self, key: &str, expected: Version) -> Result<(), HandleError> {
         let request = WriteRequest::delete(self.id(key)?).with_condition(Condition::Version(expected));
         self.submit(key, request).await.map(drop)
+    }
+
+    pub(super) async fn read_versioned(&self, key: &str) -> Result<Option<Versioned>, HandleError> {
+        let defaults = self.defaults().await?;
+        let options = ReadOptions { r: Level::Quorum, ..self.overrides.read(defaults) };
+        let found = self.kv.get(self.id(key)?, options).await?;
+
+        let version = found.etag.map(ETag::version);
+        let inherited = Inheritance::of(&found.siblings, defaults);
+        Ok(sole_value(key, found)?.zip(version).map(|(bytes, version)| Versioned { bytes, version, inherited }))
     }
 
     pub(super) async fn put_if(&self, key: &str, condition: Condition, value: Value) -> Result<Version, HandleError> {

@@ -16,10 +16,10 @@ use tokio::sync::{oneshot, watch};
 
 use super::{BucketHandle, HandleError, Overrides};
 use crate::kv::cache::is_outage;
+use crate::kv::moment::Moment;
 use crate::kv::{Condition, Error, ErrorCode, ErrorReason, Outcome, Version};
 use crate::platform::env::{Clock, Env};
 use crate::protocol::pacing::Backoff;
-use crate::protocol::types::{Mono, Wall};
 
 /// Delay between a waiter's reads, and between failed renewals.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(250) };
@@ -138,24 +138,10 @@ impl fmt::Debug for LockGuard {
     }
 }
 
-/// A moment on both clocks. The monotonic one may stand still while the machine is suspended.
-#[derive(Clone, Copy)]
-struct Timestamp(Mono, Wall);
-
-impl Timestamp {
-    fn now(clock: &dyn Clock) -> Self {
-        Self(clock.now(), clock.wall())
-    }
-
-    fn elapsed(self, clock: &dyn Clock) -> Duration {
-        clock.now().since(self.0).max(Duration::from_millis(clock.wall().0.saturating_sub(self.1.0)))
-    }
-}
-
 /// The time for which a holder may rely on its lock.
 struct Lease {
     /// When the last successful write was sent, or `None` once the lock is lost.
-    renewed_at: watch::Sender<Option<Timestamp>>,
+    renewed_at: watch::Sender<Option<Moment>>,
     duration: Duration,
     clock: Arc<dyn Clock>,
 }
@@ -166,8 +152,8 @@ impl Lease {
     }
 
     /// Applies `change` unless the lease has ended, and returns the time that then remains.
-    fn update(&self, change: impl FnOnce(Timestamp) -> Option<Timestamp>) -> Duration {
-        let left = |at: &Timestamp| self.duration.saturating_sub(at.elapsed(&*self.clock));
+    fn update(&self, change: impl FnOnce(Moment) -> Option<Moment>) -> Duration {
+        let left = |at: &Moment| self.duration.saturating_sub(at.elapsed(&*self.clock));
         let mut remaining = Duration::ZERO;
         self.renewed_at.send_if_modified(|renewed_at| {
             let Some(before) = *renewed_at else { return false };
@@ -238,7 +224,7 @@ impl Lock {
 
     async fn try_acquire(&self) -> Result<Option<LockGuard>, HandleError> {
         let id = Bytes::from(format!("{:032x}", self.env.entropy.u128()));
-        let sent = Timestamp::now(&*self.env.clock);
+        let sent = Moment::now(&*self.env.clock);
         let version = match self.bucket.put_if(&self.key, Condition::Absent, id.clone().into()).await {
             Ok(version) => version,
             Err(HandleError::ConditionFailed { .. }) => return Ok(None),
@@ -314,7 +300,7 @@ impl Holder {
         let Lock { bucket, key, env, .. } = &self.lock;
         // Leave time to try another node if this one is paused.
         let bucket = bucket.timeout(bucket.overrides.timeout().min(remaining / 3));
-        let sent = Timestamp::now(&*env.clock);
+        let sent = Moment::now(&*env.clock);
         match bucket.put_if(key, Condition::Version(self.version), self.id.clone().into()).await {
             Ok(version) => {
                 self.version = version;

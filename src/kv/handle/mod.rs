@@ -15,6 +15,7 @@ mod restore;
 mod shared_loads;
 mod suspension;
 mod transaction;
+mod update;
 mod watch;
 
 use std::fmt;
@@ -35,10 +36,12 @@ use restore::ExpectedCache;
 use shared_loads::SharedLoads;
 use suspension::Suspension;
 pub use transaction::Transaction;
+pub use update::KeyEntry;
 
 use super::batch::BatchKv;
 use super::cache::{CacheProblem, CacheProblemKind};
 use super::context_read::{ContextRead, readable, uncached};
+use super::ensure::Confirmation;
 use super::near_cache::{NearCache, is_single_replica};
 use super::{BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, Session, Value, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
@@ -126,7 +129,7 @@ impl<T: Serialize + DeserializeOwned> BucketHandle<Json<T>> {
 
 impl<C: Codec> BucketHandle<C> {
     /// Returns the key's value, or [`HandleError::Conflict`] if concurrent writes left different ones. A value
-    /// concurrent with a delete is returned.
+    /// concurrent with a delete is returned, and [`entry`](Self::entry) shows that delete.
     pub async fn get(&self, key: &str) -> Result<Option<C::Item>, HandleError> {
         let bytes = match self.local_hit(key) {
             Some(bytes) => Some(bytes),
@@ -138,26 +141,6 @@ impl<C: Codec> BucketHandle<C> {
     /// Returns all concurrent values of the key, newest first.
     pub async fn siblings(&self, key: &str) -> Result<Vec<C::Item>, HandleError> {
         values(self.read(key).await?).map(|bytes| Self::decode(key, bytes)).collect()
-    }
-
-    /// Reads the key, passes its values to `merge`, and replaces exactly those with the result, which it returns.
-    ///
-    /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. This is not a
-    /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
-    /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
-    pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
-        let id = self.id(key)?;
-        let defaults = self.write_defaults().await?;
-        let read = self.overrides.read(defaults);
-        let mut write = self.overrides.write(defaults);
-        // A handle tuned for fast reads must still see its acknowledged writes here.
-        let level = if is_single_replica(read.r) { write.w } else { read.r };
-        let found = self.kv.get(id.clone(), uncached(level, read)).await?;
-        write.context = Some(found.context.clone());
-        let merged = merge(values(found).map(|bytes| Self::decode(key, bytes)).collect::<Result<_, _>>()?);
-        let value = C::encode(&merged).map_err(HandleError::Encode)?;
-        self.put_or_delete(WriteRequest::put(id, value).with_options(write)).await?;
-        Ok(merged)
     }
 
     /// Returns the key's value, or on a miss awaits `loader` and stores its result. `Ok(None)` means that the source
@@ -201,10 +184,22 @@ impl<C> BucketHandle<C> {
     ///
     /// After `"role": "cache"`, this handle and its clones never write to a store bucket of that name. If the cluster
     /// loses the cache, their next write or [`get_or_load`](Self::get_or_load) creates it again.
+    ///
+    /// If the node has the values but reaches no majority, which may have changed them, this logs a warning and succeeds.
     pub async fn ensure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let result = self.kv.ensure_bucket(self.bucket.clone(), settings.clone()).await;
+        self.record_ensure(&settings, result)
+    }
+
+    /// Like [`ensure`](Self::ensure), but returns whether a majority has confirmed the settings, instead of logging.
+    pub async fn ensure_and_confirm(&self, settings: serde_json::Value) -> Result<Confirmation, HandleError> {
+        let result = self.kv.ensure_and_confirm_bucket(self.bucket.clone(), settings.clone()).await;
+        self.record_ensure(&settings, result)
+    }
+
+    fn record_ensure<T>(&self, settings: &serde_json::Value, result: Result<T, Error>) -> Result<T, HandleError> {
         if restore::are_acceptable(&result) {
-            self.cache_state.expected.add(&settings);
+            self.cache_state.expected.add(settings);
         }
         self.defaults.clear();
         Ok(result?)
@@ -245,7 +240,7 @@ impl<C> BucketHandle<C> {
         self.with(Overrides { w: Some(level), ..self.overrides })
     }
 
-    /// Returns a handle whose writes expire after `ttl`.
+    /// Returns a handle whose writes, including updates, expire after `ttl`.
     #[must_use]
     pub fn ttl(&self, ttl: Duration) -> Self {
         self.with(Overrides { ttl: Lifetime::For(ttl), ..self.overrides })

@@ -6,10 +6,11 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 
 use crate::kv::context_read::ContextRead;
+use crate::kv::moment::Moment;
 use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions, WriteRequest};
-use crate::platform::env::{Clock, SystemClock};
+use crate::platform::env::SystemClock;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, Mono};
+use crate::protocol::types::Bucket;
 
 /// Age at which a handle fetches its bucket's defaults again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ impl Overrides {
 /// A bucket's most recently fetched defaults, shared by the clones of a handle.
 #[derive(Default)]
 pub(super) struct DefaultsCache {
-    fetched: ArcSwapOption<(BucketDefaults, Mono)>,
+    fetched: ArcSwapOption<(BucketDefaults, Moment)>,
     clock: SystemClock,
 }
 
@@ -68,7 +69,7 @@ impl DefaultsCache {
     }
 
     pub(super) fn set(&self, defaults: BucketDefaults) {
-        self.fetched.store(Some(Arc::new((defaults, self.clock.now()))));
+        self.fetched.store(Some(Arc::new((defaults, Moment::now(&self.clock)))));
     }
 
     pub(super) fn clear(&self) {
@@ -77,11 +78,10 @@ impl DefaultsCache {
 
     /// Returns the defaults, refreshing them if due. A failed refresh keeps the previous ones.
     pub(super) async fn get(&self, kv: &dyn Kv, bucket: &Bucket, timeout: Duration) -> Result<BucketDefaults, Error> {
-        let now = self.clock.now();
-        let store = |defaults: &BucketDefaults| self.fetched.store(Some(Arc::new((*defaults, now))));
+        let store = |defaults: &BucketDefaults| self.set(*defaults);
         let previous = self.fetched.load().as_deref().copied();
         match previous {
-            Some((defaults, at)) if now.since(at) < REFRESH_INTERVAL => Ok(defaults),
+            Some((defaults, at)) if at.elapsed(&self.clock) < REFRESH_INTERVAL => Ok(defaults),
             Some((defaults, _)) => {
                 // Other callers keep using the previous defaults during the refresh.
                 store(&defaults);

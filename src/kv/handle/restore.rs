@@ -44,7 +44,7 @@ impl ExpectedCache {
 }
 
 /// Returns whether settings that were sent with this result may be sent again. An outage does not show them invalid.
-pub(super) fn are_acceptable(result: &Result<(), Error>) -> bool {
+pub(super) fn are_acceptable<T>(result: &Result<T, Error>) -> bool {
     result.as_ref().err().is_none_or(|error| is_outage(error) || error.code == ErrorCode::Undecided)
 }
 

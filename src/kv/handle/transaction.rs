@@ -7,10 +7,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::atomic::CONFLICT_BACKOFF;
-use super::{BucketHandle, Codec, HandleError, Json, sole_value};
-use crate::kv::{Condition, ETag, KeyOperation, Outcome, ReadOptions, TransactionRequest, Value, Version};
-use crate::protocol::quorum::Level;
+use super::atomic::{CONFLICT_BACKOFF, Versioned};
+use super::{BucketHandle, Codec, HandleError, Json};
+use crate::kv::inheritance::{Inheritance, remaining};
+use crate::kv::{Error, ErrorCode, KeyOperation, Outcome, TransactionAnswer, TransactionRequest, Value};
 use crate::protocol::types::Key;
 use crate::protocol::types::sync::Mutex;
 
@@ -22,8 +22,8 @@ pub struct Transaction<C = Bytes> {
 
 #[derive(Default)]
 struct State {
-    reads: BTreeMap<Key, Option<(Bytes, Version)>>,
-    writes: BTreeMap<Key, Option<Value>>,
+    reads: BTreeMap<Key, Option<Versioned>>,
+    writes: BTreeMap<Key, KeyOperation>,
 }
 
 impl<C> std::fmt::Debug for Transaction<C> {
@@ -39,6 +39,8 @@ impl<C> BucketHandle<C> {
     /// If another client changes a key that `body` has read, it runs again, without a limit. A run that will be repeated
     /// may see a state that never existed, so `body` should have no other effects. If it returns an error, nothing is
     /// written. A commit whose [outcome](HandleError::outcome) is unknown is never repeated.
+    ///
+    /// A put of a key that `body` has read keeps its expiry and metadata, as in [`update`](Self::update).
     ///
     /// ```
     /// use quorate::{BucketHandle, HandleError, MockKv};
@@ -84,39 +86,52 @@ impl<C> BucketHandle<C> {
             return Ok(true);
         }
         let options = self.overrides.write(self.write_defaults().await?);
-        let condition = |read: Option<_>| read.map_or(Condition::Absent, |(_, version)| Condition::Version(version));
-        let operation =
-            |value: Option<_>| value.map_or(KeyOperation::Delete, |new| KeyOperation::Put(new, options.ttl));
         let request = TransactionRequest {
-            conditions: reads.into_iter().map(|(key, read)| (key, condition(read))).collect(),
-            operations: writes.into_iter().map(|(key, value)| (key, operation(value))).collect(),
+            conditions: reads.into_iter().map(|(key, read)| (key, Versioned::unchanged(read.as_ref()))).collect(),
+            operations: writes.into_iter().collect(),
             timeout: options.timeout,
             ..TransactionRequest::new(self.bucket.clone())
         };
-        match self.kv.transact(request).await {
+        match self.transact_with_expiries(request).await {
             Err(error) if error.failed_condition().is_some() && error.outcome == Outcome::NotApplied => Ok(false),
             result => Ok(result.map(|_| true)?),
         }
+    }
+
+    /// Sends a transaction. A node before release 0.8.0 takes no fixed expiry there, and then gets the remaining time.
+    async fn transact_with_expiries(&self, mut request: TransactionRequest) -> Result<TransactionAnswer, Error> {
+        if !request.operations.iter().any(|(_, operation)| matches!(operation, KeyOperation::PutUntil(..))) {
+            return self.kv.transact(request).await;
+        }
+        match self.kv.transact(request.clone()).await {
+            Err(error) if error.code == ErrorCode::BadParameter && error.outcome == Outcome::NotApplied => {}
+            result => return result,
+        }
+
+        let now = self.env().clock.wall();
+        for (_, operation) in &mut request.operations {
+            if let KeyOperation::PutUntil(value, expires_at) = operation {
+                *operation = KeyOperation::Put(std::mem::take(value), remaining(*expires_at, now));
+            }
+        }
+        self.kv.transact(request).await
     }
 }
 
 impl<C: Codec> Transaction<C> {
     /// Returns the key's value, or the one that this transaction has written.
     pub async fn get(&self, key: &str) -> Result<Option<C::Item>, HandleError> {
-        let bucket = &self.bucket;
         let id = self.bucket.id(key)?;
         let is_known = |state: &State| state.writes.contains_key(&id.key) || state.reads.contains_key(&id.key);
         if !is_known(&lock(&self.state)) {
-            let options = ReadOptions { r: Level::Quorum, ..bucket.overrides.read(bucket.defaults().await?) };
-            let found = bucket.kv.get(id.clone(), options).await?;
-            let version = found.etag.map(ETag::version);
-            let read = sole_value(key, found)?.zip(version);
+            let read = self.bucket.read_versioned(key).await?;
             lock(&self.state).reads.entry(id.key.clone()).or_insert(read);
         }
+
         let state = lock(&self.state);
         let bytes = match state.writes.get(&id.key) {
-            Some(written) => written.as_ref().map(|value| value.bytes.clone()),
-            None => state.reads.get(&id.key).cloned().flatten().map(|(bytes, _)| bytes),
+            Some(written) => written.value().map(|value| value.bytes.clone()),
+            None => state.reads.get(&id.key).and_then(Option::as_ref).map(|read| read.bytes.clone()),
         };
         bytes.map(|bytes| BucketHandle::<C>::decode(key, bytes)).transpose()
     }
@@ -125,21 +140,30 @@ impl<C: Codec> Transaction<C> {
 impl Transaction {
     /// Stores a value.
     pub fn put(&self, key: &str, value: impl Into<Value>) -> Result<(), HandleError> {
-        self.write(key, Some(value.into()))
+        let value = value.into();
+        self.store(key, |inherited| inherited.describe(value))
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Transaction<Json<T>> {
     /// Stores `value` as JSON.
     pub fn put(&self, key: &str, value: &T) -> Result<(), HandleError> {
-        self.write(key, Some(Json::<T>::encode(value).map_err(HandleError::Encode)?))
+        let value = Json::<T>::encode(value).map_err(HandleError::Encode)?;
+        self.store(key, |inherited| inherited.describe_encoded(value))
     }
 }
 
 impl<C> Transaction<C> {
     /// Removes the key's value.
     pub fn delete(&self, key: &str) -> Result<(), HandleError> {
-        self.write(key, None)
+        let key = self.bucket.id(key)?.key;
+        let mut state = lock(&self.state);
+        // A later put creates a new value.
+        if let Some(Some(read)) = state.reads.get_mut(&key) {
+            read.inherited = Inheritance::default();
+        }
+        state.writes.insert(key, KeyOperation::Delete);
+        Ok(())
     }
 
     /// Returns the same transaction for keys that hold JSON of type `T`.
@@ -148,8 +172,18 @@ impl<C> Transaction<C> {
         Transaction { bucket: self.bucket.with(self.bucket.overrides), state: Arc::clone(&self.state) }
     }
 
-    fn write(&self, key: &str, value: Option<Value>) -> Result<(), HandleError> {
-        lock(&self.state).writes.insert(self.bucket.id(key)?.key, value);
+    fn store(&self, key: &str, describe: impl FnOnce(&Inheritance) -> Value) -> Result<(), HandleError> {
+        let key = self.bucket.id(key)?.key;
+        let mut state = lock(&self.state);
+        let read = state.reads.get(&key).and_then(Option::as_ref);
+        let inherited = read.map(|read| read.inherited.clone()).unwrap_or_default();
+
+        let ttl = self.bucket.overrides.ttl;
+        let operation = match inherited.expiry(ttl) {
+            Some(expires_at) => KeyOperation::PutUntil(describe(&inherited), expires_at),
+            None => KeyOperation::Put(describe(&inherited), ttl),
+        };
+        state.writes.insert(key, operation);
         Ok(())
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
     if state.buckets.kind(&request.bucket) != BucketKind::Linearizable {
         return Err(not_linearizable_error(&request.bucket));
     }
+    request.check_expiries(|| state.wall)?;
     let rules = mock.bucket_rules(&state, &request.bucket);
     let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window)?;
     state.wall = Wall(state.wall.0 + 1);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(crate) use self::plan::{TransactionPlan, not_linearizable_error};
-use super::{Condition, Lifetime, Value, Version, WriteOptions};
+use super::{Condition, Error, Lifetime, Value, Version, WriteOptions, check_expiry};
 use crate::protocol::types::{Bucket, Key, ObjectId, Trace, Wall};
 
 /// Maximum number of the operations of a request, and of its conditions.
@@ -17,7 +17,7 @@ pub(crate) const MAX_OPERATIONS: usize = 1024;
 /// Conditions and operations on the keys of one linearizable bucket, for [`Kv::transact`](super::Kv::transact).
 ///
 /// If all conditions hold, the operations run in order at one instant. Otherwise none runs, and
-/// [`Error::failed_condition`](super::Error::failed_condition) names the first that failed.
+/// [`Error::failed_condition`] names the first that failed.
 ///
 /// ```
 /// use quorate::transactions::TransactionRequest;
@@ -69,6 +69,18 @@ pub enum KeyOperation {
     Delete,
     /// Adds to a decimal value, starting from 0, and returns the sum. With [`Lifetime::Unsaid`] it keeps the expiry.
     Increment(i64, Lifetime),
+    /// Stores a value that expires at a fixed time. It needs a node of release 0.8.0 or later.
+    PutUntil(Value, Wall),
+}
+
+impl KeyOperation {
+    /// Returns the value of a put.
+    pub(crate) const fn value(&self) -> Option<&Value> {
+        match self {
+            Self::Put(value, _) | Self::PutUntil(value, _) => Some(value),
+            Self::Get | Self::Delete | Self::Increment(..) => None,
+        }
+    }
 }
 
 /// The result of a transaction that was applied.
@@ -94,6 +106,16 @@ pub struct KeyResult {
 }
 
 impl TransactionRequest {
+    /// Rejects a fixed expiry that is too far ahead. `now` reads the wall clock.
+    pub(crate) fn check_expiries(&self, now: impl Fn() -> Wall) -> Result<(), Error> {
+        for (_, operation) in &self.operations {
+            if let KeyOperation::PutUntil(_, expires_at) = operation {
+                check_expiry(*expires_at, Lifetime::UNSPECIFIED, now())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Creates an empty transaction with the default timeout.
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {

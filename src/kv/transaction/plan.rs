@@ -45,6 +45,9 @@ impl TransactionPlan {
             let (write, ttl) = match operation.clone() {
                 KeyOperation::Get => return Ok((id, Operation::new(Action::Read))),
                 KeyOperation::Put(value, ttl) => (WriteRequest::put(id.clone(), value), ttl),
+                KeyOperation::PutUntil(value, at) => {
+                    (WriteRequest::put(id.clone(), value).with_expiry(at), Default::default())
+                }
                 KeyOperation::Delete => (WriteRequest::delete(id.clone()), Default::default()),
                 KeyOperation::Increment(amount, ttl) => (WriteRequest::increment(id.clone(), amount), ttl),
             };

@@ -66,11 +66,14 @@ pub(super) fn fingerprint(request: &TransactionRequest) -> Vec<u8> {
             KeyOperation::Increment(amount, ttl) => {
                 add(&[b"increment", key.as_bytes(), &amount.to_be_bytes(), ttl.to_string().as_bytes()]);
             }
-            KeyOperation::Put(value, ttl) => {
-                add(&[b"put", key.as_bytes(), &value.bytes, ttl.to_string().as_bytes()]);
-                value.content_type.iter().for_each(|name| add(&[b"type", name.as_bytes()]));
-                value.meta.iter().for_each(|(name, text)| add(&[b"meta", name.as_bytes(), text.as_bytes()]));
+            KeyOperation::Put(value, ttl) => add(&[b"put", key.as_bytes(), &value.bytes, ttl.to_string().as_bytes()]),
+            KeyOperation::PutUntil(value, at) => {
+                add(&[b"put until", key.as_bytes(), &value.bytes, &at.0.to_be_bytes()])
             }
+        }
+        if let Some(value) = operation.value() {
+            value.content_type.iter().for_each(|name| add(&[b"type", name.as_bytes()]));
+            value.meta.iter().for_each(|(name, text)| add(&[b"meta", name.as_bytes(), text.as_bytes()]));
         }
     }
     hasher.finalize().as_bytes()[..16].to_vec()

@@ -86,6 +86,9 @@ struct TransactionOperation {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "json::text_or_number")]
     #[schemars(extend("type" = ["string", "number", "null"]))]
     ttl: Option<String>,
+    /// Instead of `ttl`, a fixed expiry time (RFC 3339) for a put.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
 }
 
 /// The results of a transaction that was applied.
@@ -135,6 +138,10 @@ enum Invalid {
     NullAmount,
     #[error("ttl: {0}")]
     Ttl(#[from] LifetimeError),
+    #[error("expires_at must be a time such as 2030-01-01T00:00:00Z")]
+    ExpiresAt,
+    #[error("expires_at conflicts with ttl; send only one of them")]
+    TwoExpiries,
     #[error("meta must be at most {MAX_META} bytes in total")]
     Meta,
 }
@@ -169,7 +176,7 @@ impl TransactionCondition {
 
 impl TransactionOperation {
     fn parse(self) -> Result<(Key, KeyOperation), Invalid> {
-        let Self { op, key, key_b64, value, value_b64, content_type, meta, amount, ttl } = self;
+        let Self { op, key, key_b64, value, value_b64, content_type, meta, amount, ttl, expires_at } = self;
         let is_put = op == Verb::Put;
         let is_increment = op == Verb::Increment;
         let fields = [
@@ -178,6 +185,7 @@ impl TransactionOperation {
             ("meta", !meta.is_empty(), is_put),
             ("amount", amount.flatten().is_some(), is_increment),
             ("ttl", ttl.is_some(), is_put || is_increment),
+            ("expires_at", expires_at.is_some(), is_put),
         ];
         if let Some((name, ..)) = fields.into_iter().find(|(_, is_set, applies)| *is_set && !applies) {
             return Err(Invalid::Unused(name));
@@ -185,11 +193,18 @@ impl TransactionOperation {
         if meta.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>() > MAX_META {
             return Err(Invalid::Meta);
         }
+        if ttl.is_some() && expires_at.is_some() {
+            return Err(Invalid::TwoExpiries);
+        }
         let ttl = ttl.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         let operation = match op {
             Verb::Get => KeyOperation::Get,
             Verb::Put => {
-                KeyOperation::Put(Value { bytes: bytes_of("value", value, value_b64)?, content_type, meta }, ttl)
+                let value = Value { bytes: bytes_of("value", value, value_b64)?, content_type, meta };
+                match expires_at {
+                    Some(text) => KeyOperation::PutUntil(value, date::parse_rfc3339(&text).ok_or(Invalid::ExpiresAt)?),
+                    None => KeyOperation::Put(value, ttl),
+                }
             }
             Verb::Delete => KeyOperation::Delete,
             Verb::Increment => KeyOperation::Increment(amount.unwrap_or(Some(1)).ok_or(Invalid::NullAmount)?, ttl),
@@ -201,6 +216,7 @@ impl TransactionOperation {
         let (op, value, amount, ttl) = match operation {
             KeyOperation::Get => (Verb::Get, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Put(value, ttl) => (Verb::Put, Some(value), None, *ttl),
+            KeyOperation::PutUntil(value, _) => (Verb::Put, Some(value), None, Lifetime::UNSPECIFIED),
             KeyOperation::Delete => (Verb::Delete, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Increment(amount, ttl) => (Verb::Increment, None, Some(*amount), *ttl),
         };
@@ -214,6 +230,7 @@ impl TransactionOperation {
             meta: value.map(|value| value.meta.clone()).unwrap_or_default(),
             amount: amount.map(Some),
             ttl: (ttl != Lifetime::UNSPECIFIED).then(|| ttl.to_string()),
+            expires_at: if let KeyOperation::PutUntil(_, at) = operation { Some(date::rfc3339(*at)) } else { None },
         }
     }
 }

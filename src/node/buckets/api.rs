@@ -9,9 +9,9 @@ use crate::kv::admin::{
     Placement, Precondition, PurgeOptions,
 };
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, parse_spec, replace_any};
-use crate::kv::ensure::ensure;
+use crate::kv::ensure::{CONFIRM_TIMEOUT, ensure};
 use crate::kv::wire::PageDocument;
-use crate::kv::{BucketDefaults, Error, ListCursor};
+use crate::kv::{BucketDefaults, Confirmation, Error, ListCursor};
 use crate::node::Node;
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::Bucket;
@@ -125,6 +125,10 @@ impl BucketAdmin for Node {
         }))
     }
 
+    fn confirm_settings(&self, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        self.with_services(move |services| Box::pin(confirmation::read_now(&services.state, timeout)))
+    }
+
     fn stranded_keys(
         &self,
         bucket: Bucket,
@@ -164,15 +168,23 @@ pub(crate) async fn replace_settings(node: &Node, bucket: Bucket, settings: serd
     node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
 }
 
-pub(crate) async fn ensure_settings(node: &Node, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
+pub(crate) async fn ensure_settings(
+    node: &Node,
+    bucket: &Bucket,
+    named: &serde_json::Value,
+) -> Result<Confirmation, Error> {
     let read = || async {
         if let Some(wait) = node.wait_for_settings(bucket, CONFIGURE_TIMEOUT) {
             wait.await?;
         }
         Ok(BucketDetails::new(node, node.bucket(bucket)?))
     };
+    let read_confirmed = || async {
+        node.confirm_settings(CONFIRM_TIMEOUT).await?;
+        read().await
+    };
     let write = |settings, guard| async move {
         node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
     };
-    ensure(&node.services().state.env, named, read, write).await
+    ensure(&node.services().state.env, named, read_confirmed, read, write).await
 }

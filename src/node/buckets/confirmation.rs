@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::changes::settings_error;
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, Bug};
@@ -65,6 +66,17 @@ async fn read(node: &NodeState, timeout: Duration) {
 
 pub(crate) async fn read_at_startup(node: &NodeState) {
     read(node, STARTUP_TIMEOUT).await;
+}
+
+/// Fetches every acknowledged change of settings, for a client that must not rely on outdated ones.
+pub(super) async fn read_now(node: &NodeState, timeout: Duration) -> Result<(), Error> {
+    node.ensure_serving()?;
+    if !node.buckets.is_majority_up() {
+        let detail = "cannot confirm the settings, because a majority of the members is down; see `quorate status`";
+        return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+    }
+
+    node.buckets.read_from_majority(timeout).await.map_err(|error| settings_error(&error))
 }
 
 /// Reads until the settings are confirmed, and again whenever a request lacks some.

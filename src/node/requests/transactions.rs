@@ -52,6 +52,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
     if atomic.catalog.kind_of(bucket) != Some(BucketKind::Linearizable) {
         return Err(not_linearizable_error(bucket));
     }
+    request.check_expiries(|| atomic.node.peers.clock().now().estimate())?;
     let mut plan = TransactionPlan::new(
         &request,
         &atomic.catalog.rules_of(bucket),

@@ -14,6 +14,7 @@ use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition, PurgeOptions};
+use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ListCursor, Outcome};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
@@ -48,6 +49,10 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
     let admin = admin(&call)?;
     let bucket = call.bucket()?;
+    if call.query.boolean("confirm")?.unwrap_or(false) {
+        admin.confirm_settings(call.timeout(CONFIRM_TIMEOUT)?).await?;
+    }
+
     // Clients take their default levels from the response.
     call.api.wait_for_settings(&bucket).await?;
     bucket_response(admin, StatusCode::OK, admin.bucket(&bucket)?)

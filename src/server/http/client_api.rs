@@ -328,9 +328,9 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "getBucket",
         requires: Requirement::AnyRight,
         description: "Get a bucket's effective settings, whether or not it is configured",
-        parameters: &["timeout"],
+        parameters: &["confirm", "timeout"],
         answers: &[BUCKET_RESPONSE],
-        problems: &[BUCKET],
+        problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
         serve: Some(|call| Box::pin(buckets::get(call))),
         ..GET
     },

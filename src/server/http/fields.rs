@@ -149,6 +149,7 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         BOOLEAN,
         "add each bucket's size and its requests in the last minute, by querying every member",
     ),
+    field("confirm", BOOLEAN, "fetch the settings from a majority of the members first, or fail with 503"),
     field("bucket", ValueFormat::Pattern("^[A-Za-z0-9._-]{1,128}$"), "count only the requests to this bucket"),
     field("top", ValueFormat::Number(1, 100), "rows in each ranking (default 10)"),
     field("all", BOOLEAN, "also list the buckets that have data but no settings, by querying every member"),

@@ -39,7 +39,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
         caller.require(Right::Read, &request.bucket)?;
     }
     for (_, operation) in &request.operations {
-        if let KeyOperation::Put(value, _) = operation {
+        if let Some(value) = operation.value() {
             check_header_safe(value)?;
         }
     }

@@ -1,7 +1,6 @@
 """Plans for the operations on single keys."""
 
 import re
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -15,9 +14,10 @@ from ._codecs import Codec
 from ._context_read import ContextRead, implies
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
+from ._moment import Moment
 from ._near_cache import SINGLE_REPLICA, NearCache
-from ._operations import Duration, Get, Increment, Key, Operation, Put, UpdateOptions, checked
-from ._plan import Plan, Sleep, backoff
+from ._operations import Duration, Get, Increment, Key, Operation
+from ._plan import Plan
 from ._problems import CacheProblem, CacheProblemKind
 from ._results import ReadResult, WriteResult
 from ._session import Floors
@@ -47,7 +47,9 @@ class Settings:
     is_cache: bool
     negative_ttl: float
     """The longest time for which a cache records the absence of a key."""
-    fetched_at: float
+    has_ttl: bool
+    """Whether a write without a TTL gets the bucket's own."""
+    fetched_at: Moment
 
     @classmethod
     def decode(cls, response: httpx.Response) -> Self:
@@ -66,7 +68,8 @@ class Settings:
             max_clock_drift=drift,
             is_cache=is_cache,
             negative_ttl=negative_ttl,
-            fetched_at=time.monotonic(),
+            has_ttl=is_cache or bool(body.get("ttl")),
+            fetched_at=Moment.now(),
         )
 
 
@@ -97,7 +100,7 @@ class BucketCore(Generic[T]):
 
     def settings(self, timeout: Duration | None = None, *, refresh: bool = False) -> Plan[Settings]:
         settings = self.settings_by_bucket.get(self.name)
-        if refresh or settings is None or time.monotonic() - settings.fetched_at > _SETTINGS_LIFETIME:
+        if refresh or settings is None or settings.fetched_at.elapsed() > _SETTINGS_LIFETIME:
             request = wire.Request("GET", f"/v1/buckets/{self.name}")
             settings = yield from self.nodes.call(request, Settings.decode, timeout or self.defaults.get("timeout"))
             self.settings_by_bucket[self.name] = settings
@@ -207,11 +210,11 @@ class BucketCore(Generic[T]):
             return None
         settings = yield from self.settings(write.get("timeout"))
         w = write.get("w", settings.w)
-        r = self.defaults.get("r", settings.r)
+        r = operation.options.get("r", self.defaults.get("r", settings.r))
         if implies(w, r):
             r = None
         # A removal that misses a version has no effect, so only the call itself can accept that.
-        may_miss = not removes or "w" in operation.options
+        may_miss = not removes or ("w" in operation.options and "r" not in operation.options)
         if not settings.needs_context:
             needs_floor = (removes or write["op"] == "put") and settings.replaces_only_seen and r is not None
             return ContextRead(write, r, None, may_miss) if needs_floor else None
@@ -269,18 +272,3 @@ class BucketCore(Generic[T]):
         if (yield from self.settings(options.get("timeout"))).max_clock_drift is not None:
             operation.options["r"] = "quorum"
         return operation
-
-    def update(self, key: Key, function: Callable[[list[T]], T], options: UpdateOptions) -> Plan[T]:
-        given = checked(options, UpdateOptions)
-        get = yield from self.versioned_get(key, {name: given.get(name) for name in Get.allowed.__annotations__})
-        given.pop("r", None)
-        conflicts = 0
-        while True:
-            current = yield from self.read(get)
-            value = function(current.values)
-            try:
-                yield from self.write(Put(key, value, context=current.context, **given))
-                return value
-            except ConditionFailedError:
-                yield Sleep(backoff(conflicts, cap=0.25))
-                conflicts += 1

@@ -81,5 +81,5 @@ class ContextRead:
             return None if only_writes else error
         if self.may_miss:
             return None
-        detail = f"cannot read at r={level} what to remove; to accept less, pass w to the call: {error.detail}"
+        detail = f"cannot read at r={level} what to remove; to accept less, pass w and no r to the call: {error.detail}"
         return NotAppliedError(replace(error.args[0], detail=detail))

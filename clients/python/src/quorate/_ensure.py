@@ -4,14 +4,19 @@ A PUT replaces all settings, so the plan reads them, merges the named ones, and 
 release 0.6.0, two writes at the same moment can both succeed despite that, and the later one wins. The plan therefore
 reads the settings again after a write.
 
+A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it cannot,
+its own decide, so that an application can start, and the result is unconfirmed.
+
 A client remembers the settings of its caches. If the cluster loses one, the name becomes a store bucket, which would
 keep cached values permanently and could then not become a cache. The client therefore creates it again.
 """
 
+import logging
 import random
 import re
 import time
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from fractions import Fraction
 from functools import partial
 from typing import Any, Literal, TypedDict, cast
@@ -52,6 +57,11 @@ _CHECK_DELAY = (0.25, 0.75)
 # If this many writes leave the same settings, the node has them in another spelling, or another client restores them.
 _MAX_FUTILE_WRITES = 2
 _RESTORE_TIMEOUT = 30
+
+_LOG = logging.getLogger("quorate")
+
+_View = tuple[str | None, Document, int]
+"""A bucket's ETag, own settings and generation."""
 
 
 class BucketSettings(TypedDict, total=False):
@@ -152,15 +162,22 @@ def _own_settings(view: Document) -> Document:
     return {name: value for name, value in view.items() if name not in _READ_ONLY and name not in view["defaults"]}
 
 
-def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[None]:
+def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[bool]:
+    """Returns whether a majority has confirmed the settings."""
     try:
-        yield from _write_until_set(bucket, settings, timeout)
+        is_confirmed = yield from _write_until_set(bucket, settings, timeout)
     except RequestError as error:
         # An outage does not show that the settings are invalid.
         if error.is_transient:
             _remember(bucket, settings)
         raise
     _remember(bucket, settings)
+    return is_confirmed
+
+
+def log_unconfirmed(bucket: str) -> None:
+    cause = "the node reaches no majority, or is older than 0.8.0"
+    _LOG.warning("the settings of bucket %s are unconfirmed and may be outdated: %s", bucket, cause)
 
 
 def _remember(bucket: BucketCore[Any], settings: BucketSettings) -> None:
@@ -189,14 +206,23 @@ def _restore(bucket: BucketCore[Any]) -> Plan[None]:
         restored.set()
 
 
-def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[None]:
-    def decode(response: httpx.Response) -> tuple[str | None, Document, int]:
+def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[bool]:
+    def decode(response: httpx.Response) -> _View:
         bucket.settings_by_bucket[bucket.name] = Settings.decode(response)
         view = response.json()
         return view["etag"], _own_settings(view), view["generation"]
 
     def time_left() -> float:
         return max(deadline - time.monotonic(), 0.001)
+
+    def read() -> Plan[tuple[_View, bool]]:
+        """Returns the settings, and whether they are confirmed. A write has needed a majority too."""
+        if not replaced:
+            with suppress(RequestError):
+                request = wire.Request("GET", path, {"confirm": "true"}, is_optional=True)
+                return (yield from bucket.nodes.call(request, decode, min(read_timeout, time_left() / 2))), True
+        view = yield from bucket.nodes.call(wire.Request("GET", path), decode, min(read_timeout, time_left()))
+        return view, bool(replaced)
 
     named = {name: _encode(name, value) for name, value in _named(settings).items()}
     reset = _names_to_reset(settings)
@@ -209,18 +235,17 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
     written_generation = 0
     while True:
         try:
-            read = wire.Request("GET", path)
-            etag, own, generation = yield from bucket.nodes.call(read, decode, min(read_timeout, time_left()))
+            (etag, own, generation), is_confirmed = yield from read()
             # Another client has deleted the bucket since the write, and a second write would undo that.
             if replaced and not etag and generation > written_generation:
-                return
+                return is_confirmed
             merged = _merge(own, reset, named)
             if own.get("only_listed_regions") and merged["only_listed_regions"]:
                 merged["n"] = 0  # The node would ignore any other.
             names = {*named, *reset, "regions"} - {"ignore_unreachable"}
             holds = all(_comparable(name, own.get(name)) == _comparable(name, merged.get(name)) for name in names)
             if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
-                return
+                return is_confirmed
             headers = {"if-match": f'"{etag}"'} if etag else {"if-none-match": "*"}
             request = wire.Request("PUT", path, headers=headers, body=encode_json(merged), writes=True)
             yield from bucket.nodes.call(request, decode, time_left())
@@ -229,7 +254,7 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
             may_apply = True
             delay = random.uniform(*_CHECK_DELAY)
             if 2 * delay >= time_left():
-                return
+                return True
         except RequestError as error:
             may_apply |= isinstance(error, UnknownOutcomeError)
             delay = error.retry_after + backoff(conflicts)

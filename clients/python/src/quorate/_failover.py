@@ -24,6 +24,7 @@ from typing import Any, TypedDict, TypeVar
 import httpx
 
 from ._errors import LACKS_REPLICAS, ErrorCode, Failure
+from ._moment import Moment
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
 from ._problems import CacheProblem
@@ -122,7 +123,8 @@ class Nodes:
             limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
             if request.is_optional:
                 limit = min(limit, max((deadline - began) / 5, _MIN_OPTIONAL_WAIT))
-            retry_age = started - began if may_apply or request.first_attempt_at else None
+            is_retry = may_apply or request.first_attempt_at
+            retry_age = Moment(began, first_attempt_at).elapsed() if is_retry else None
             reply = yield Send(self._build(node, request, limit, retry_age))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:

@@ -170,8 +170,9 @@ class Load(Generic[T]):
         if near is None or near.is_closed or not self._bucket.reads_near(self._bucket.encode(self._get)):
             return None
         entry = near.table.peek(self._bucket.object_name(self._key_b64))
-        is_unexpired = entry is not None and time.monotonic() < entry.fresh_until
-        return entry if entry and is_unexpired and entry.meets(floors.get(self._key_b64) if floors else []) else None
+        if entry is None or entry.is_expired():
+            return None
+        return entry if entry.meets(floors.get(self._key_b64) if floors else []) else None
 
     def _near_value_in_outage(self) -> _Answer[T] | None:
         entry = self._near_entry()
@@ -183,7 +184,7 @@ class Load(Generic[T]):
             return None
         if not near.siblings:
             entry = self._near_entry()
-            return _Answer(None) if entry and time.monotonic() < entry.absent_until else None
+            return _Answer(None) if entry and entry.began.elapsed() < entry.absent_until else None
         expiry = near.siblings[0].expires_at
         return self._decode(near.siblings[0].data) if expiry is None or datetime.now(UTC) < expiry else None
 
@@ -215,7 +216,7 @@ class Load(Generic[T]):
                 return found
             if not found.result.exists:
                 if near_entry and found.is_hit:
-                    yield from self._confirm_absence(near_entry, time.monotonic() - found.age)
+                    yield from self._confirm_absence(near_entry, near_entry.began.elapsed() - found.age)
                 return _Answer(None)
             self._bucket.forget([self._key_b64])
             try:

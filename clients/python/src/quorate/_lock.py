@@ -25,6 +25,7 @@ from ._errors import (
     RequestError,
     UnknownOutcomeError,
 )
+from ._moment import Moment
 from ._operations import Delete, Duration, Get, Key, Put
 from ._plan import Plan, Sleep, backoff
 from ._process import this_process
@@ -33,11 +34,6 @@ POLL_INTERVAL = 0.25
 """The longest sleep of a waiter or holder, in seconds. Timers stand still while the machine is suspended."""
 # A delete fails if a renewal whose response was lost has applied first.
 _RELEASE_ATTEMPTS = 3
-
-
-def _now() -> tuple[float, float]:
-    """Reads both clocks, because the monotonic one may stand still while the machine is suspended."""
-    return time.monotonic(), time.time()
 
 
 class BaseLock:
@@ -53,7 +49,7 @@ class BaseLock:
         """Makes this an unacquired lock of the current process."""
         self._id, self._version, self._lease = b"", "", 0.0
         self._fencing_token: str | None = None
-        self._renewed_at: tuple[float, float] | None = None
+        self._renewed_at: Moment | None = None
         self._mutex = threading.RLock()
         self._process = this_process()
 
@@ -75,7 +71,7 @@ class BaseLock:
             return 0
         with self._mutex:
             if self._renewed_at:
-                elapsed = max(now - then for now, then in zip(_now(), self._renewed_at, strict=True))
+                elapsed = self._renewed_at.elapsed()
                 if elapsed < self._lease:
                     return self._lease - elapsed
             self._renewed_at = None
@@ -115,7 +111,7 @@ class BaseLock:
         return is_acquired
 
     def _try_acquire(self) -> Plan[bool]:
-        self._id, sent_at = uuid.uuid4().hex.encode(), _now()
+        self._id, sent_at = uuid.uuid4().hex.encode(), Moment.now()
         try:
             version = (yield from self._bucket.write(Put(self._key, self._id, ttl=self._ttl, if_absent=True))).etag
         except ConditionFailedError:
@@ -145,7 +141,7 @@ class BaseLock:
         if (early := remaining - self._lease * 2 / 3) > 0 or not remaining:
             return max(0, min(early, POLL_INTERVAL))
         # Leave time for further attempts if a node is frozen.
-        timeout, sent_at = min(self._timeout, remaining / 3), _now()
+        timeout, sent_at = min(self._timeout, remaining / 3), Moment.now()
         try:
             try:
                 put = Put(self._key, self._id, ttl=self._ttl, if_match=self._version, timeout=timeout)

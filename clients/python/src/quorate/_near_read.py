@@ -2,12 +2,14 @@
 
 import time
 from contextlib import suppress
-from typing import Any, TypeVar
+from dataclasses import replace
+from typing import Any, TypeVar, cast
 
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import BYTES
 from ._errors import ErrorCode, Failure, NotAppliedError, RequestError
+from ._moment import Moment
 from ._near_cache import SINGLE_REPLICA, NearCache
 from ._near_table import Cached, Fetch
 from ._operations import Get
@@ -52,7 +54,7 @@ def near_read(bucket: BucketCore[T], operation: Get) -> Plan[ReadResult[T] | Non
         Sibling(sibling.data, sibling.content_type, dict(sibling.meta), sibling.expires_at, bucket.codec)
         for sibling in result.siblings
     ]
-    return ReadResult(result.key, siblings, result.etag, result.context)
+    return replace(cast(ReadResult[T], result), siblings=siblings)
 
 
 def _find_or_fetch(bucket: BucketCore[Any], near: NearCache, document: Document) -> Plan[tuple[Cached, bool]]:
@@ -60,17 +62,17 @@ def _find_or_fetch(bucket: BucketCore[Any], near: NearCache, document: Document)
     table = near.table
     name = bucket.object_name(document["key_b64"])
     floors = bucket.floors.get(document["key_b64"]) if bucket.floors else []
-    arrived = time.monotonic()
-    deadline = arrived + wire.seconds("timeout", document.get("timeout", bucket.nodes.timeout))
+    arrived = Moment.now()
+    deadline = arrived.monotonic + wire.seconds("timeout", document.get("timeout", bucket.nodes.timeout))
     own = Fetch()
-    while isinstance(found := table.find(name, floors, time.monotonic(), own), Fetch):
+    while isinstance(found := table.find(name, floors, Moment.now(), own), Fetch):
         if found is own:
             previous = table.peek(name)
             try:
                 usable = previous if previous and previous.meets(floors) else None
                 found = own.entry = yield from _fetch(bucket, near, document, deadline, usable)
             finally:
-                table.finish(name, own, time.monotonic())
+                table.finish(name, own)
             if found is not previous:
                 return found, True
             break
@@ -95,19 +97,19 @@ def _fetch(
 
     def decode(body: Document) -> Cached:
         result = wire.decode_read(document["key_b64"], body, BYTES)
-        lifetimes = [sibling.expires_at.timestamp() - time.time() for sibling in result.siblings if sibling.expires_at]
-        return Cached(result, body["floor"], began + max(min([near.max_staleness, *lifetimes]), 0), epoch)
+        lifetimes = [sibling.expires_at.timestamp() - began.wall for sibling in result.siblings if sibling.expires_at]
+        return Cached(result, body["floor"], began, max(min([near.max_staleness, *lifetimes]), 0), epoch)
 
     epoch = yield from near.epoch(bucket.name, (deadline - time.monotonic()) / 4)
-    began = time.monotonic()
-    timeout = max(deadline - began, 0.001)
-    if previous and began < previous.fresh_until:
+    began = Moment.now()
+    timeout = max(deadline - began.monotonic, 0.001)
+    if previous and not previous.is_expired():
         # The readers that wait for this one must get the previous entry before they time out.
         timeout /= 2
     try:
         return (yield from bucket.send({**document, "timeout": timeout}, decode))
     except RequestError as error:
-        if not (error.is_transient and previous and time.monotonic() < previous.fresh_until):
+        if not error.is_transient or not previous or previous.is_expired():
             raise
-        previous.retry_at = time.monotonic() + _REFETCH_DELAY
+        previous.retry_at = previous.began.elapsed() + _REFETCH_DELAY
         return previous

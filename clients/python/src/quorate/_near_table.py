@@ -1,10 +1,12 @@
 """The entries of a near cache in one process, and the reads in flight that may fill it."""
 
+import math
 import sys
 import threading
 from collections import OrderedDict
 from dataclasses import dataclass, field
 
+from ._moment import Moment
 from ._plan import Signal
 from ._results import ReadResult
 from ._session import LATEST
@@ -23,20 +25,25 @@ class Epoch:
 
 @dataclass(slots=True)
 class Cached:
-    """A response. Its times are on the monotonic clock."""
+    """A response. Its times are ages, in seconds since the read was sent."""
 
     result: ReadResult[bytes]
     floor: str
+    began: Moment
     fresh_until: float
     epoch: Epoch
     """The epoch in which the read was sent."""
-    retry_at: float = 0
+    retry_at: float = -math.inf
     """The time until which it is served despite a reset, because fetching it again has failed."""
     absent_until: float = 0
     """The time until which a key without a value is known to be missing from its source too."""
 
-    def is_fresh(self, now: float) -> bool:
-        return now < self.fresh_until and (self.epoch.is_current or now < self.retry_at)
+    def is_expired(self) -> bool:
+        return self.began.elapsed() >= self.fresh_until
+
+    def is_fresh(self, now: Moment) -> bool:
+        age = now.since(self.began)
+        return age < self.fresh_until and (self.epoch.is_current or age < self.retry_at)
 
     def meets(self, floors: list[str]) -> bool:
         """Returns whether this is as new as a session requires. Only an equal token is known to be."""
@@ -94,7 +101,7 @@ class Table:
         with self._mutex:
             return self._entries.get(name)
 
-    def find(self, name: str, floors: list[str], now: float, own: Fetch) -> Cached | Fetch:
+    def find(self, name: str, floors: list[str], now: Moment, own: Fetch) -> Cached | Fetch:
         """Returns a usable entry, or else the key's fetch. If that is `own`, the caller must run and `finish` it."""
         with self._mutex:
             entry = self._entries.get(name)
@@ -110,13 +117,13 @@ class Table:
         with self._mutex:
             self._hits += 1
 
-    def finish(self, name: str, fetch: Fetch, now: float) -> None:
+    def finish(self, name: str, fetch: Fetch) -> None:
         """Stores a fetch's entry, unless the key was removed meanwhile, and wakes the readers that wait for it."""
         with self._mutex:
             if self._fetches.get(name) is fetch:
                 del self._fetches[name]
                 if fetch.entry:
-                    self._store(name, fetch.entry, now)
+                    self._store(name, fetch.entry)
         fetch.done.set()
 
     def remove(self, name: str, *, is_reported: bool = False) -> None:
@@ -140,10 +147,10 @@ class Table:
         with self._mutex:
             self._resets += 1
 
-    def _store(self, name: str, entry: Cached, now: float) -> None:
+    def _store(self, name: str, entry: Cached) -> None:
         self._drop(name)
         size = entry.size(name)
-        if size <= self._max_bytes and now < entry.fresh_until:
+        if size <= self._max_bytes and not entry.is_expired():
             self._entries[name] = entry
             self._bytes += size
             while self._bytes > self._max_bytes:

@@ -43,11 +43,14 @@ class BucketOptions(ReadOptions, _WriteLevels, _Expiry):
     """Defaults for the requests of a bucket handle. Without them, the bucket's own settings apply."""
 
 
-class UpdateOptions(BucketOptions, _Description):
-    pass
+class UpdateOptions(BucketOptions, _Description, total=False):
+    allow_none: bool
+    """Whether the function may return `None`, which is otherwise taken for a missing `return`."""
 
 
 class DeleteOptions(_WriteLevels, total=False):
+    r: Level
+    """The level of the read that finds the values to replace."""
     context: str
     blind: bool
     if_match: str

@@ -45,6 +45,8 @@ class Entry(Generic[T]):
     """In a listing with values, the context with which a write replaces them."""
     explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
     """Set with `explain=True`. The entries of a listing's page, or of a transaction, share one."""
+    has_concurrent_delete: bool = field(default=False, kw_only=True)
+    """Whether a delete was concurrent with the values, and therefore did not remove them."""
 
     @property
     def exists(self) -> bool:

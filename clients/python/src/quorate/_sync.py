@@ -11,7 +11,7 @@ from ._bucket import BucketCore, Settings
 from ._cache_state import CacheStates
 from ._codecs import BYTES, Codec
 from ._delete_range import DeleteRangeOptions, delete_range
-from ._ensure import BucketSettings, ensure
+from ._ensure import BucketSettings, ensure, log_unconfirmed
 from ._failover import ClientOptions, Nodes
 from ._indexes import IndexScope, IndexStatus, drop_index, ensure_index, indexes
 from ._load import Load, LoadOptions
@@ -56,6 +56,7 @@ from ._streams import (
 )
 from ._trace import background_context
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
+from ._update import update
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -118,8 +119,16 @@ class Bucket(Generic[T]):
         return Bucket(self._client, self._core.session())
 
     def ensure(self, *, timeout: Duration = 30, **settings: Unpack[BucketSettings]) -> None:
-        """Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold."""
-        self._client._run(ensure(self._core, settings, timeout))
+        """Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold.
+
+        If they hold on a node that reaches no majority, which may have changed them, it logs a warning and succeeds.
+        """
+        if not self.ensure_and_confirm(timeout=timeout, **settings):
+            log_unconfirmed(self._core.name)
+
+    def ensure_and_confirm(self, *, timeout: Duration = 30, **settings: Unpack[BucketSettings]) -> bool:
+        """Like `ensure`, but returns whether a majority of the members has confirmed the settings."""
+        return self._client._run(ensure(self._core, settings, timeout))
 
     def ensure_index(
         self, name: str, fields: str | Sequence[str], *, scope: IndexScope = "bucket", timeout: Duration = 600
@@ -172,8 +181,13 @@ class Bucket(Generic[T]):
         """Replaces the key's siblings with `function(siblings)`, and returns that value.
 
         A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
+        The value keeps its metadata and expiry, unless the options, the handle or the bucket set them.
         """
-        return self._client._run(self._core.update(key, function, options))
+        return self.update_entry(key, lambda current: function(current.values), **options)
+
+    def update_entry(self, key: Key, function: Callable[[ReadResult[T]], T], **options: Unpack[UpdateOptions]) -> T:
+        """Like `update`, but the function gets the whole result of the read, which shows a concurrent delete."""
+        return self._client._run(update(self._core, key, function, options))
 
     def increment(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> int:
         """Adds to a number in a counter, linearizable or cache bucket, and returns the sum."""

@@ -1,16 +1,19 @@
 """Plans for transactions."""
 
+import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from datetime import datetime
 from typing import Generic, TypedDict, TypeVar, Unpack
 
 import httpx
 
 from . import _wire as wire
-from ._bucket import BucketCore
+from ._bucket import BucketCore, Settings
 from ._codecs import encode_json
-from ._errors import ConditionFailedError, unknown_if_repeat
+from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._explain import decode_explain
+from ._inheritance import inherit
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import Entry
@@ -22,7 +25,7 @@ T = TypeVar("T")
 Conditions = Mapping[Key, str | bool]
 """For each key, the ETag that it must have, or whether it must have a value."""
 
-_FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "increment")
+_FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "expires_at", "increment")
 
 
 class TransactOptions(TypedDict, total=False):
@@ -91,6 +94,20 @@ def _send(
         return entries
 
 
+def _send_with_expiries(bucket: BucketCore[T], documents: list[Document], conditions: Conditions) -> Plan[None]:
+    """A node before release 0.8.0 takes no fixed expiry in a transaction, and then gets the remaining time."""
+    expiring = [document for document in documents if "expires_at" in document]
+    try:
+        yield from _send(bucket, documents, conditions, {})
+    except NotAppliedError as error:
+        if error.code is not ErrorCode.BAD_PARAMETER or not expiring:
+            raise
+        for document in expiring:
+            expires_at = datetime.fromisoformat(document.pop("expires_at"))
+            document["ttl"] = wire.format_duration(expires_at.timestamp() - time.time())
+        yield from _send(bucket, documents, conditions, {})
+
+
 class BaseTransaction(Generic[T]):
     """One run of a transaction's function. Its reads become the conditions of its writes."""
 
@@ -98,21 +115,35 @@ class BaseTransaction(Generic[T]):
         self._bucket = bucket
         self._reads: dict[str, Entry[T]] = {}
         self._writes: dict[str, Document] = {}
+        self._inherited: dict[str, tuple[Entry[T], Settings]] = {}
 
     def put(self, key: Key, value: T, **options: Unpack[PutOptions]) -> None:
-        """Stores a value at the commit. The options are `ttl`, `meta` and `content_type`."""
-        self._writes[wire.encode_key(key)] = _encode(self._bucket, Put(key, value, **options))
+        """Stores a value at the commit. The options are `ttl`, `meta` and `content_type`.
+
+        If this transaction has read the key, the value keeps those that are not set, as in `Bucket.update`.
+        """
+        key_b64 = wire.encode_key(key)
+        put = Put(key, value, **options)
+        if key_b64 in self._inherited:
+            read, settings = self._inherited[key_b64]
+            put = inherit(put, read, self._bucket, settings)
+        self._writes[key_b64] = _encode(self._bucket, put)
 
     def delete(self, key: Key) -> None:
         """Removes a value at the commit."""
-        self._writes[wire.encode_key(key)] = _encode(self._bucket, Delete(key))
+        key_b64 = wire.encode_key(key)
+        # A later put creates a new value.
+        self._inherited.pop(key_b64, None)
+        self._writes[key_b64] = _encode(self._bucket, Delete(key))
 
     def _get(self, key: Key) -> Plan[T | None]:
         key_b64 = wire.encode_key(key)
         if write := self._writes.get(key_b64):
             return self._bucket.codec.decode(wire.from_base64(write["value_b64"])) if write["op"] == "put" else None
         if key_b64 not in self._reads:
-            self._reads.setdefault(key_b64, (yield from self._bucket.read(Get(key, r="quorum"))))
+            settings = yield from self._bucket.settings()
+            read = self._reads.setdefault(key_b64, (yield from self._bucket.read(Get(key, r="quorum"))))
+            self._inherited[key_b64] = read, settings
         return self._reads[key_b64].value
 
     def _commit(self, conflicts: int, *, discard_writes: bool = False) -> Plan[bool]:
@@ -121,7 +152,7 @@ class BaseTransaction(Generic[T]):
         writes = [] if discard_writes else list(self._writes.values())
         try:
             if conditions or writes:
-                yield from _send(self._bucket, writes, conditions, {})
+                yield from _send_with_expiries(self._bucket, writes, conditions)
         except ConditionFailedError:
             yield Sleep(backoff(conflicts, cap=0.25))
             return False

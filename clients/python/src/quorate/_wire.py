@@ -24,7 +24,7 @@ T = TypeVar("T")
 Document = dict[str, Any]
 
 _MAX_KEY_BYTES = 1024
-_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "repair")
+_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
     "context": "quorate-context",
@@ -114,6 +114,9 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
     """Returns the document, with the client's own options, such as `timeout` and `blind`, still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
     document |= {**operation.options, "op": operation.kind, "key_b64": encode_key(operation.key)}
+    if operation.kind != "get":
+        # It is the level of the read before the write.
+        document.pop("r", None)
     if operation.kind == "put":
         document["value_b64"] = to_base64(codec.encode(operation.value))
         document.setdefault("content_type", codec.content_type)
@@ -170,13 +173,14 @@ def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec
         for sibling in siblings
         if not sibling.get("deleted")
     ]
-    return Entry(decode_key(key_b64), live, etag if live else None)
+    has_delete = 0 < len(live) < len(siblings)
+    return Entry(decode_key(key_b64), live, etag if live else None, has_concurrent_delete=has_delete)
 
 
 def decode_read(key_b64: str, body: Document, codec: Codec[T]) -> ReadResult[T]:
     entry = decode_entry(key_b64, body["siblings"], body.get("etag"), codec)
-    explain = decode_explain(body.get("explain"))
-    return ReadResult(entry.key, entry.siblings, entry.etag, body["context"], explain=explain)
+    fields: Document = vars(entry) | {"context": body["context"], "explain": decode_explain(body.get("explain"))}
+    return ReadResult(**fields)
 
 
 def decode_write(body: Document) -> WriteResult:

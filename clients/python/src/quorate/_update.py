@@ -1,0 +1,50 @@
+"""The plan that replaces a key's siblings with a value that is computed from them."""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from ._bucket import BucketCore, Settings
+from ._context_read import implies
+from ._errors import ConditionFailedError
+from ._inheritance import inherit
+from ._operations import Get, Key, Put, UpdateOptions, checked
+from ._plan import Plan, Sleep, backoff
+from ._results import ReadResult
+
+T = TypeVar("T")
+
+
+def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], T], options: UpdateOptions) -> Plan[T]:
+    given = checked(options, UpdateOptions)
+    allow_none = given.pop("allow_none", False)
+    conflicts = 0
+    while True:
+        settings = yield from bucket.settings(given.get("timeout"))
+        current = yield from _read(bucket, key, given, settings)
+        value = function(current)
+        if value is None and not allow_none:
+            raise TypeError("the function returned None; return the new value, or pass allow_none=True to store null")
+
+        try:
+            yield from bucket.write(
+                inherit(Put(key, value, context=current.context, **given), current, bucket, settings)
+            )
+            return value
+        except ConditionFailedError:
+            yield Sleep(backoff(conflicts, cap=0.25))
+            conflicts += 1
+
+
+def _read(bucket: BucketCore[T], key: Key, given: dict[str, Any], settings: Settings) -> Plan[ReadResult[T]]:
+    """Reads what both levels see, as before a put. The result depends on the read level, so it fails without that."""
+    get = Get(key, **{name: value for name, value in given.items() if name in Get.allowed.__annotations__})
+    levels = {"r": settings.r, "w": settings.w} | bucket.defaults | given
+    if settings.max_clock_drift is not None:
+        get.options["r"] = "quorum"
+    elif not implies(levels["r"], levels["w"]):
+        if not implies(levels["w"], levels["r"]):
+            # The second read carries the floor of this one.
+            bucket = bucket if bucket.floors else bucket.session()
+            yield from bucket.read(get)
+        get.options["r"] = levels["w"]
+    return (yield from bucket.read(get))

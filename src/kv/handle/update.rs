@@ -1,0 +1,103 @@
+//! Reads a key's concurrent versions, and replaces them with a value that is computed from them.
+
+use super::{BucketHandle, Codec, HandleError, values};
+use crate::kv::inheritance::{Inheritance, remaining};
+use crate::kv::{Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
+
+/// The state of a key, for [`BucketHandle::entry`] and [`BucketHandle::update_entry`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct KeyEntry<T> {
+    /// The concurrent values, newest first.
+    pub values: Vec<T>,
+    /// Whether a delete was concurrent with the values, and therefore did not remove them.
+    pub has_concurrent_delete: bool,
+}
+
+impl<C: Codec> BucketHandle<C> {
+    /// Like [`siblings`](Self::siblings), but also shows a delete that was concurrent with the values.
+    pub async fn entry(&self, key: &str) -> Result<KeyEntry<C::Item>, HandleError> {
+        Self::decode_entry(key, self.read(key).await?)
+    }
+
+    /// Reads the key, passes its values to `merge`, and replaces exactly those with the result, which it returns.
+    ///
+    /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. This is not a
+    /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
+    /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
+    ///
+    /// The result keeps the metadata and content type of the newest value. It expires when the last of the values would
+    /// have, unless the handle or the bucket has a [`ttl`](Self::ttl).
+    pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
+        self.update_entry(key, |entry| merge(entry.values)).await
+    }
+
+    /// Like [`update`](Self::update), but `merge` also sees a delete that was concurrent with the values.
+    pub async fn update_entry(
+        &self,
+        key: &str,
+        merge: impl FnOnce(KeyEntry<C::Item>) -> C::Item,
+    ) -> Result<C::Item, HandleError> {
+        let id = self.id(key)?;
+        let defaults = self.write_defaults().await?;
+        // The result must not come from fewer versions than the read level promises.
+        let reads = self.overrides.context_read(defaults).may_miss_if(false);
+        let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
+
+        let inherited = Inheritance::of(&found.siblings, defaults);
+        let options = WriteOptions { context: Some(found.context.clone()), ..self.overrides.write(defaults) };
+        let merged = merge(Self::decode_entry(key, found)?);
+        let value = inherited.describe_encoded(C::encode(&merged).map_err(HandleError::Encode)?);
+
+        let request = inherited.apply_expiry(WriteRequest::put(id, value).with_options(options));
+        Box::pin(self.put_with_expiry(request)).await?;
+        Ok(merged)
+    }
+
+    /// Sends a put. A [`Kv`](crate::Kv) need not support a fixed expiry, and then gets the remaining time.
+    async fn put_with_expiry(&self, mut request: WriteRequest) -> Result<(), Error> {
+        let Some(expires_at) = request.expires_at else { return self.put_or_delete(request).await };
+        match self.put_or_delete(request.clone()).await {
+            Err(error) if error.code == ErrorCode::BadParameter && error.outcome == Outcome::NotApplied => {}
+            result => return result,
+        }
+
+        request.expires_at = None;
+        request.options.ttl = remaining(expires_at, self.env().clock.wall());
+        self.put_or_delete(request).await
+    }
+
+    fn decode_entry(key: &str, found: ReadAnswer) -> Result<KeyEntry<C::Item>, HandleError> {
+        let has_concurrent_delete = found.siblings.iter().any(|sibling| sibling.value.is_none());
+        let values = values(found).map(|bytes| Self::decode(key, bytes)).collect::<Result<_, _>>()?;
+        Ok(KeyEntry { values, has_concurrent_delete })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::kv::mock::MockKv;
+    use crate::kv::{Kv, ReadOptions, forward};
+
+    /// An implementation with only the required methods.
+    struct Plain(Arc<MockKv>);
+
+    impl Kv for Plain {
+        forward!([this => this.0] get, put, delete, list);
+    }
+
+    #[tokio::test]
+    async fn a_value_still_expires_if_the_store_takes_no_fixed_time() {
+        let mock = Arc::new(MockKv::default());
+        let numbers = BucketHandle::new(Plain(Arc::clone(&mock)), "numbers").unwrap().json::<u32>();
+        numbers.ttl(Duration::from_secs(3600)).put("k", &1).await.unwrap();
+
+        assert_eq!(numbers.update("k", |old| old[0] + 1).await.unwrap(), 2);
+        let found = mock.get(numbers.id("k").unwrap(), ReadOptions::default()).await.unwrap();
+        assert!(found.siblings[0].expires_at.is_some());
+    }
+}
