@@ -70,6 +70,17 @@ binary_of() (
   fi
 )
 
+# Compiles the Rust client's driver for clients/contract, in the build of the target $1.
+build_contract_driver() (
+  local options=(--profile dev)
+  if ! uses_demo_build "$1"; then
+    use_test_build
+    options=(--release --features unstable)
+  fi
+  # shellcheck disable=SC2046
+  cargo build $(locked) "${options[@]}" --example contract-driver
+)
+
 # Compiles the targets in the arguments. The unit tests need as much memory as the library, so they compile alone.
 build_targets() {
   local name basic=() extended=()

@@ -45,11 +45,17 @@ async fn all_operations_apply_or_none_and_a_retry_returns_the_first_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_transaction_names_its_cause() {
     let cluster = linearizable_cluster().await;
+    let put_until =
+        |at, ttl: Option<u32>| json!({"ops": [{"op": "put", "key": "k", "value": "v", "expires_at": at, "ttl": ttl}]});
     let mut large = vec![json!({"op": "get", "key": "k"}); 6];
     large[0] = json!({"op": "put", "key": "k", "value": "x".repeat(1 << 20)});
     for (body, status, cause) in [
         (json!({"ops": [{"op": "get"}]}), 400, "ops[0]: set either key"),
         (json!({"ops": [{"op": "delete", "key": "k", "ttl": 5}]}), 400, "ttl does not apply"),
+        (json!({"ops": [{"op": "get", "key": "k", "expires_at": "2030-01-01T00:00:00Z"}]}), 400, "does not apply"),
+        (put_until("soon", None), 400, "expires_at must be a time"),
+        (put_until("2030-01-01T00:00:00Z", Some(5)), 400, "conflicts with ttl"),
+        (put_until("9999-01-01T00:00:00Z", None), 400, "at most 3650d"),
         (json!({"ops": [{"op": "swap", "key": "k"}]}), 400, "swap"),
         (json!({"operations": []}), 400, "operations"),
         (json!({"conditions": [{"key": "k"}]}), 400, "conditions[0]: set either etag or exists"),

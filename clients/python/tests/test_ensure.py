@@ -114,7 +114,7 @@ def test_it_outlasts_a_busy_layout_and_a_lost_response(cluster, key):
 def test_an_error_after_an_unknown_outcome_stays_unknown(cluster):
     stored = httpx.Response(200, json=view(cluster, "feed"))
     conflict, denial = problem(412, "precondition_failed", "not_applied"), problem(403, "forbidden", "not_applied")
-    responses = iter([stored, problem(504, "undecided", "unknown"), conflict, denial])
+    responses = iter([stored, problem(504, "undecided", "unknown"), conflict, denial, denial])
     with pytest.raises(UnknownOutcomeError, match="forbidden"):
         ensure_through(lambda _: next(responses), "feed", ttl=60)
 

@@ -17,6 +17,7 @@ def test_a_client_needs_the_ca_and_a_token_with_the_right(tmp_path):
     quorate("cert", "ca", cwd=tmp_path)
     quorate("cert", "node", "n1", cwd=tmp_path)
     token = quorate("token", "create", "shop", "--file=tokens", "--read=carts", "--write=carts", cwd=tmp_path)
+    manager = quorate("token", "create", "admin", "--file=tokens", "--manage=carts", cwd=tmp_path)
     ca_file = tmp_path / "certs/ca.crt"
 
     with Cluster(tmp_path, size=1, settings=SETTINGS, scheme="https") as cluster:
@@ -40,3 +41,8 @@ def test_a_client_needs_the_ca_and_a_token_with_the_right(tmp_path):
         with pytest.raises(NotAppliedError) as forbidden:
             put("orders", token=token, ca_file=ca_file)
         assert (anonymous.value.code, forbidden.value.code) == (ErrorCode.UNAUTHORIZED, ErrorCode.FORBIDDEN)
+
+        # Settings that hold are confirmed without the manage right.
+        for each in (manager, token):
+            with Client(cluster.endpoints, timeout=30, token=each, ca_file=ca_file) as client:
+                assert client.bucket("carts").ensure_and_confirm(protected=True)

@@ -4,7 +4,7 @@
 
 import { readdirSync } from 'node:fs';
 
-const BASIC = ['objects.test.js', 'levels.test.js'];
+const BASIC = ['objects.test.js'];
 /** These tests stop nodes of the shared cluster. */
 const LAST = ['near-cache.test.js', 'faults.test.js'];
 

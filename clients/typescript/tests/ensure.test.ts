@@ -119,9 +119,9 @@ test('an error of ensure after an unknown outcome stays unknown', async () => {
     Response.json(await view('feed')),
     problem(504, 'undecided', 'unknown'),
     problem(412, 'precondition_failed', 'not_applied'),
-    problem(403, 'forbidden', 'not_applied'),
   ];
-  const error = await failure(ensureThrough(() => responses.shift(), 'feed', { ttlMs: 60_000 }), UnknownOutcomeError);
+  const respond = () => responses.shift() ?? problem(403, 'forbidden', 'not_applied');
+  const error = await failure(ensureThrough(respond, 'feed', { ttlMs: 60_000 }), UnknownOutcomeError);
   assert.equal(error.code, 'forbidden');
 });
 

@@ -1,0 +1,319 @@
+"""The promises of docs/guides/client-contract.md, as scenarios for every client."""
+
+import itertools
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from cases import CLIENTS, LIBRARIES, Case, equal, fails, scenario
+from nodes import FAR, NEAR, quorums, until
+
+WITH_CALL_OPTIONS = ("python", "typescript")
+"""The libraries whose calls have options of their own. In Rust, a call adjusts its handle."""
+LINEARIZABLE = {"mode": "linearizable"}
+HOUR = 3600
+
+# Levels
+
+READ_LEVELS = ("one", "local_one", "two", "local_quorum", "quorum", "each_quorum", "all")
+
+
+def is_seen(r: str, w: str, writer: frozenset[str], reader: frozenset[str]) -> bool:
+    """Returns whether a read at `r`, or one at `w`, overlaps every write at `w`."""
+    pairs = (itertools.product(quorums(w, writer), quorums(level, reader)) for level in (r, w))
+    return any(all(written & read for written, read in pair) for pair in pairs)
+
+
+def writes_replace_what_either_level_sees(case: Case, r: str, w: str, on: str) -> None:
+    levels = {"r": r, "w": w}
+    handle, call = levels if on == "handle" else {}, levels if on == "call" else {}
+
+    for writer, reader in [(FAR, NEAR), (NEAR, FAR)]:
+        case = replace(case, key=f"{case.key}-")
+        first, second = ((case.far if side is FAR else case.near).with_options(**handle) for side in (writer, reader))
+        first.put("a", **call)
+        second.put("b", **call)
+        if not is_seen(r, w, writer, reader):
+            assert ["b"] in case.values(), "the second put is lost"
+            continue
+        equal(case.values(), [["b"]])
+
+        if case.client != "cli":
+            first.put("c", **call)
+            equal(second.update("d", **call), ["c", "d"])
+            equal(case.values(), [["c", "d"]])
+
+        first.put("e", **call)
+        second.delete(**call)
+        equal(case.values(), [])
+
+
+for r, w in itertools.product(READ_LEVELS, (*READ_LEVELS, "any")):
+    basic = (r, w) in [("all", "one"), ("each_quorum", "local_quorum"), ("one", "quorum")]
+    for register in [
+        scenario("levels", bucket={"r": r, "w": w}, basic=basic, r=r, w=w, on="bucket"),
+        scenario("levels", LIBRARIES, r=r, w=w, on="handle"),
+        scenario("levels", (*WITH_CALL_OPTIONS, "cli"), r=r, w=w, on="call"),
+    ]:
+        register(writes_replace_what_either_level_sees)
+
+
+@scenario("levels", bucket={"r": "one", "w": "one"})
+def a_read_sees_a_write_that_its_level_overlaps(case: Case) -> None:
+    case.far.put("a")
+    equal(case.near.get(r="all")["values"], [["a"]])
+
+
+@scenario("levels", bucket={"r": "all", "w": "one"}, handle={}, call={"w": "local_quorum"})
+@scenario("levels", LIBRARIES, handle={"r": "all"}, call={"w": "one"})
+@scenario("levels", LIBRARIES, handle={"r": "one", "w": "one"}, call={"r": "all"})
+@scenario("levels", bucket={"r": "all", "w": "one", "blind_writes": "overwrite"}, handle={}, call={})
+def levels_from_different_places_combine(case: Case, handle: dict[str, Any], call: dict[str, Any]) -> None:
+    near = case.near.with_options(**handle)
+    case.far.put("a", w="one")
+    near.put("b", **call)
+    equal(case.values(), [["b"]])
+
+    case.far.put("c", w="one")
+    near.delete(**call)
+    equal(case.values(), [])
+
+
+@scenario("levels", LIBRARIES, bucket={"r": "all", "w": "one"})
+@scenario("levels", LIBRARIES, bucket={"r": "all", "w": "one", "blind_writes": "overwrite"})
+@scenario("levels", LIBRARIES, bucket={"r": "each_quorum", "w": "two"})
+def a_batch_replaces_what_its_read_level_sees(case: Case) -> None:
+    case.far.put("a")
+    case.near.batch_put("b")
+    equal(case.values(), [["b"]])
+
+    if case.client != "rust":
+        case.far.put("c")
+        case.near.batch_delete()
+        equal(case.values(), [])
+
+
+@scenario("levels", bucket={"mode": "set", "r": "all", "w": "one"})
+@scenario("levels", bucket={"mode": "set", "r": "all", "w": "one", "blind_writes": "reject"})
+def a_removal_from_a_set_removes_what_its_read_level_sees(case: Case) -> None:
+    url = f"{case.nodes.far}/v1/kv/{case.bucket}/{case.key}"
+    case.nodes.http.patch(url, params={"timeout": "20s"}, json={"add": ["a", "b"]}).raise_for_status()
+    case.near.remove("a")
+    equal(case.values(), [["b"]])
+
+
+# With the far node cut off, a quorum has all other replicas.
+@scenario("levels", bucket={"r": "all"}, cut=True, basic=True)
+@scenario("levels", bucket={"r": "all", "blind_writes": "overwrite"}, cut=True)
+def without_the_read_level_a_put_goes_ahead_and_a_delete_fails_unless_it_asks_for_less(case: Case) -> None:
+    case.near.put("a")
+    case.near.put("b", r="all")
+    for options in ({}, {"r": "all", "w": "quorum"}):
+        with fails("not_applied"):
+            case.near.delete(timeout=2, **options)
+    equal(case.values("quorum"), [["b"]])
+
+    case.near.delete(w="quorum")
+    equal(case.values("quorum"), [])
+
+
+@scenario("levels", WITH_CALL_OPTIONS, bucket={"r": "all"}, cut=True)
+def without_the_read_level_a_handle_or_a_batch_cannot_ask_for_less(case: Case) -> None:
+    near = case.near.with_options(w="quorum", timeout=2)
+    case.near.batch_put("a")
+    for delete in (near.delete, near.batch_delete):
+        with fails("not_applied"):
+            delete()
+    equal(case.values("quorum"), [["a"]])
+
+
+@scenario("levels", LIBRARIES, bucket={"r": "all"}, cut=True)
+def without_the_read_level_an_update_fails(case: Case) -> None:
+    with fails("not_applied"):
+        case.near.update("a", w="quorum", timeout=2)
+    equal(case.values("quorum"), [])
+
+
+# Expiry and metadata
+
+
+def attributes(sibling: dict[str, Any]) -> list[Any]:
+    return [sibling.get("expires_at"), sibling.get("meta", {}), sibling.get("content_type")]
+
+
+def lifetime(sibling: dict[str, Any]) -> int:
+    """Returns the hours from a value's write to its expiry."""
+    written_at, expires_at = (datetime.fromisoformat(sibling[name]) for name in ("written_at", "expires_at"))
+    return round((expires_at - written_at).total_seconds() / HOUR)
+
+
+@scenario("expiry", LIBRARIES, op="update")
+@scenario("expiry", LIBRARIES, bucket={"mode": "lww"}, op="update")
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE, op="update_atomically")
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE, op="transaction")
+def an_update_keeps_expiry_and_metadata(case: Case, op: str) -> None:
+    case.seed("a", ttl=HOUR, meta="ada")
+    [before] = case.siblings()
+    getattr(case.near, op)("b")
+    getattr(case.far, op)("c")
+
+    [after] = case.siblings()
+    equal(case.values(), [["a", "b", "c"]])
+    if op == "transaction" and case.nodes.release < (0, 8):
+        # Such a node gets the remaining time.
+        equal([lifetime(after), *attributes(after)[1:]], [1, *attributes(before)[1:]])
+    else:
+        equal(attributes(after), attributes(before))
+
+
+@scenario("expiry", ttls=[2 * HOUR, HOUR], latest=0)
+@scenario("expiry", ttls=[HOUR, 2 * HOUR], latest=1)
+@scenario("expiry", ttls=["never", HOUR], latest=0)
+def merged_siblings_keep_the_latest_expiry_and_the_newest_metadata(case: Case, ttls: list[Any], latest: int) -> None:
+    case.seed("a", ttl=ttls[0], meta="ada")
+    case.seed("b", ttl=ttls[1], meta="bob")
+    before = case.siblings()[::-1]
+    equal(case.near.update("c"), ["a", "b", "c"])
+
+    [after] = case.siblings()
+    equal(attributes(after), [before[latest].get("expires_at"), *attributes(before[1])[1:]])
+
+
+@scenario("expiry", bucket={"ttl": "3h"}, op="update", siblings=2, handle={})
+@scenario("expiry", LIBRARIES, op="update", siblings=1, handle={"ttl": 3 * HOUR})
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE | {"ttl": "3h"}, op="update_atomically", siblings=1, handle={})
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE | {"ttl": "3h"}, op="transaction", siblings=1, handle={})
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE, op="update_atomically", siblings=1, handle={"ttl": 3 * HOUR})
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE, op="transaction", siblings=1, handle={"ttl": 3 * HOUR})
+def the_ttl_of_a_bucket_or_handle_starts_again(case: Case, op: str, siblings: int, handle: dict[str, Any]) -> None:
+    for _ in range(siblings):
+        case.seed("a", ttl=HOUR, meta="ada")
+    getattr(case.near.with_options(**handle), op)("b")
+
+    [after] = case.siblings()
+    equal([lifetime(after), after.get("meta")], [3, {"by": "ada é"}])
+
+
+@scenario("expiry", WITH_CALL_OPTIONS, op="update")
+@scenario("expiry", WITH_CALL_OPTIONS, bucket=LINEARIZABLE, op="transaction")
+def a_call_can_set_expiry_and_metadata(case: Case, op: str) -> None:
+    case.seed("a", ttl=HOUR, meta="ada")
+    getattr(case.near, op)("b", ttl="never", meta={}, content_type="text/plain")
+    equal(list(map(attributes, case.siblings())), [[None, {}, "text/plain"]])
+
+
+@scenario("expiry", op="put")
+@scenario("expiry", LIBRARIES, bucket=LINEARIZABLE, op="recreate")
+def a_new_value_keeps_nothing(case: Case, op: str) -> None:
+    case.seed("a", ttl=HOUR, meta="ada")
+    getattr(case.near, op)("b")
+    equal([attributes(sibling)[:2] for sibling in case.siblings()], [[None, {}]])
+
+
+@scenario("expiry", LIBRARIES)
+def a_value_that_expires_during_an_update_stays_expired(case: Case) -> None:
+    # On a busy machine, a short life may end before the read.
+    for ttl in (3, 10):
+        case = replace(case, key=f"{case.key}-")
+        case.seed("a", ttl=ttl)
+        with case.before_first_put(lambda case=case: until(lambda: not case.values())) as delayed:  # type: ignore[misc]
+            if delayed.update("b") == ["a", "b"]:
+                break
+    equal(case.values(), [])
+
+
+# A function without a result. In Rust it does not compile.
+
+
+@scenario("result", WITH_CALL_OPTIONS)
+def a_function_that_returns_nothing_is_an_error_and_null_can_be_stored(case: Case) -> None:
+    case.seed("a")
+    with fails("other"):
+        case.near.update_without_return("b")
+    equal(case.values(), [["a"]])
+
+    case.near.update_to_null()
+    equal(case.values(), [None])
+
+
+# Concurrent deletes
+
+
+@scenario("deletes")
+def a_delete_that_races_with_an_update_is_visible(case: Case) -> None:
+    case.seed("a")
+    equal(case.near.get(), {"values": [["a"]], "has_concurrent_delete": False})
+
+    context = {"quorate-context": case.request("GET")["context"]}
+    case.request("PUT", body=["a", "b"], headers=context, w="all")
+    case.request("DELETE", headers=context, w="all")
+    equal(case.near.get(), {"values": [["a", "b"]], "has_concurrent_delete": True})
+
+    if case.client != "cli":
+        # The function starts again if it sees a delete.
+        equal(case.far.update_entry("c"), ["c"])
+        equal(case.far.update_entry("d"), ["c", "d"])
+        equal(case.near.get(), {"values": [["c", "d"]], "has_concurrent_delete": False})
+
+
+# Settings
+
+PROTECTED = {"protected": True}
+
+
+@scenario("ensure", CLIENTS, bucket=PROTECTED, cut=True, alone=True)
+def a_cut_off_node_does_not_confirm_its_settings(case: Case) -> None:
+    case.nodes.configure(case.bucket, {"protected": False})
+    if case.client == "cli":
+        with fails("not_applied"):
+            case.far.ensure(PROTECTED)
+        return
+
+    case.far.ensure(PROTECTED)
+    until(lambda: any(f"{case.bucket} are unconfirmed" in line for line in case.driver.log))
+    equal(case.far.ensure_and_confirm(PROTECTED), False)
+
+    equal(case.near.ensure_and_confirm(PROTECTED), True)
+    equal(case.nodes.http.post(f"{case.nodes.near}/v1/buckets/{case.bucket}/purge").json()["code"], "protected")
+
+
+@scenario("ensure", LIBRARIES, bucket=PROTECTED)
+def settings_that_hold_are_confirmed_without_a_write(case: Case) -> None:
+    url = f"{case.nodes.near}/v1/buckets/{case.bucket}"
+    before = case.nodes.http.get(url).headers["etag"]
+    equal(case.near.ensure_and_confirm(PROTECTED), case.nodes.release >= (0, 8))
+    equal(case.nodes.http.get(url).headers["etag"], before)
+
+
+# Sleep of the machine. The driver's wall clock advances, and its monotonic clock does not.
+
+
+@scenario("sleep", LIBRARIES, alone=True, ttl=300, sleep=301)
+@scenario("sleep", LIBRARIES, alone=True, ttl="never", sleep=601)
+def a_near_cache_drops_an_entry_at_its_expiry_or_after_ten_minutes(case: Case, ttl: Any, sleep: int) -> None:
+    near = case.near.with_options(r="one")
+    case.seed("a", ttl=ttl)
+    until(near.is_near_hit)
+
+    near.sleep(sleep)
+    assert not near.is_near_hit(), "the near cache has served an entry beyond its bound"
+
+
+@scenario("sleep", LIBRARIES, bucket=LINEARIZABLE, alone=True)
+def a_lock_is_lost(case: Case) -> None:
+    case.near.lock(300)
+    equal(case.near.is_lock_lost(), False)
+
+    case.near.sleep(301)
+    equal(case.near.is_lock_lost(), True)
+
+
+@scenario("sleep", LIBRARIES, alone=True)
+def a_retry_after_the_idempotency_window_is_not_applied(case: Case) -> None:
+    def sleep_and_time_out() -> int:
+        case.near.sleep(HOUR)
+        return 504
+
+    with case.before_first_put(sleep_and_time_out) as proxied, fails("unknown"):
+        proxied.put("a")
+    equal(case.values(), [])
