@@ -30,7 +30,7 @@ class Scenario:
     is_basic: bool
 
     def __str__(self) -> str:
-        details = " ".join(f"{name}={value}" for name, value in [*self.settings.items(), *self.arguments.items()])
+        details = " ".join(f"{name}={value}" for name, value in (self.settings | self.arguments).items())
         return f"{self.topic} {self.function.__name__} {details}".strip()
 
 

@@ -15,10 +15,9 @@ from cases import CLIENTS, SCENARIOS, Case, Scenario
 from drivers import CommandDriver, Driver, LibraryDriver
 from nodes import Nodes
 
-# The cases mostly wait for the far node. With more at once, it would catch up before a client's next request.
-CONCURRENT_CASES = 48
-# A failure says nothing if a node was considered down meanwhile, because a put may then leave a sibling.
-ATTEMPTS_IN_OUTAGES = 5
+# The cases mostly wait for the far node. With more at once, it would catch up before a client's next request. A failure
+# says nothing if a node was considered down meanwhile, so such cases run again with the next of these numbers.
+CONCURRENT_CASES = (48, 16, 4, 1)
 SHOWN_FAILURES = 30
 
 
@@ -59,31 +58,37 @@ def run_all(runs: list[Run], server: str, commands: dict[str, str]) -> list[tupl
                 return f"line {lines[0] if lines else '?'}: {error!r}"
             return None
 
-    def attempt_without_outage(run: Run) -> str | None:
-        for number in range(ATTEMPTS_IN_OUTAGES):
-            outages = nodes.wait_until_up()
-            failure = attempt(replace(run, key=f"{run.key}.{number}"))
-            if not failure or nodes.outages() == outages:
-                break
-        return failure
+    def attempt_while_up(run: Run) -> str | None:
+        nodes.wait_until_up()
+        return attempt(run)
 
+    def run_lagging(indexes: list[int]) -> None:
+        for workers in CONCURRENT_CASES:
+            outages = nodes.wait_until_up()
+            with ThreadPoolExecutor(workers) as pool:
+                renamed = (replace(runs[index], key=f"{runs[index].key}.{workers}") for index in indexes)
+                failures.update(zip(indexes, pool.map(attempt_while_up, renamed), strict=True))
+
+            indexes = [index for index in indexes if failures[index]]
+            if not indexes or nodes.outages() == outages:
+                return
+            print(f"note: the machine is busy, and {len(indexes)} cases failed while a node was considered down")
+
+    failures: dict[int, str | None] = {}
     with ExitStack() as stack:
         nodes = stack.enter_context(Nodes(server))
         drivers = {client: stack.enter_context(closing(start(client))) for client in commands}
-        pool = stack.enter_context(ThreadPoolExecutor(CONCURRENT_CASES))
         for bucket, settings in {run.bucket: run.scenario.settings for run in runs if run.scenario.settings}.items():
             nodes.configure(bucket, settings)
 
-        lagging = [run for run in runs if not run.scenario.is_cut]
         nodes.slow_far()
-        failures = list(pool.map(attempt_without_outage, lagging))
-        if outages := nodes.outages():
-            print(f"note: the machine is busy, and nodes were considered down {outages} times")
+        run_lagging([index for index, run in enumerate(runs) if not run.scenario.is_cut])
 
-        cut = [run for run in runs if run.scenario.is_cut]
         nodes.cut_off_far()
-        failures += pool.map(attempt, cut)
-        return list(zip(lagging + cut, failures, strict=True))
+        cut = {index: run for index, run in enumerate(runs) if run.scenario.is_cut}
+        with ThreadPoolExecutor(CONCURRENT_CASES[0]) as pool:
+            failures.update(zip(cut, pool.map(attempt, cut.values()), strict=True))
+    return [(run, failures[index]) for index, run in enumerate(runs)]
 
 
 def report(results: list[tuple[Run, str | None]]) -> None:
