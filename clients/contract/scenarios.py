@@ -107,7 +107,8 @@ def a_removal_from_a_set_removes_what_its_read_level_sees(case: Case) -> None:
 @scenario("levels", bucket={"r": "all", "blind_writes": "overwrite"}, cut=True)
 def without_the_read_level_a_put_goes_ahead_and_a_delete_fails_unless_it_asks_for_less(case: Case) -> None:
     case.near.put("a")
-    case.near.put("b", r="all")
+    # A command insists on the level of its -r.
+    case.near.put("b", **({} if case.client == "cli" else {"r": "all"}))
     for options in ({}, {"r": "all", "w": "quorum"}):
         with fails("not_applied"):
             case.near.delete(timeout=2, **options)

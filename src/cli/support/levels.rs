@@ -84,8 +84,8 @@ impl Levels {
 
     /// Reads the versions that a write will replace: those that the read level sees, and those that the write level sees.
     ///
-    /// If the read level is unavailable, a put goes ahead, and a version that it misses survives as a sibling. A
-    /// removal could then have no effect, so it goes ahead only if the flags set the write level alone.
+    /// If the bucket's read level is unavailable, a put goes ahead, and a version that it misses survives as a sibling. A
+    /// removal could then have no effect, so it goes ahead only if a flag sets the write level.
     pub(crate) async fn read_before_write(
         self,
         client: &Client,
@@ -100,7 +100,7 @@ impl Levels {
         };
         let failure = |error| Failure::from_read_error(&error);
 
-        let may_miss = effect == Effect::Stores || self.w.is_some() && self.r.is_none();
+        let may_miss = self.r.is_none() && (effect == Effect::Stores || self.w.is_some());
         let at_r = match read(self, None, may_miss).await {
             Ok(seen) if overwrites_without_context(&seen) => return Ok(seen),
             Ok(seen) => Some(seen),
