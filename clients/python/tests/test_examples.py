@@ -13,6 +13,7 @@ from cluster import DEADLINE
 
 CHECKOUT = Path(os.environ["QUORATE_CHECKOUT"])
 EXAMPLES = CHECKOUT / "clients/python/examples"
+PAGES = ["docs/tutorial.md", "clients/python/README.md", "docs/guides/http-clients.md", "docs/guides/expiry.md"]
 
 
 def python(directory, *arguments):
@@ -21,7 +22,7 @@ def python(directory, *arguments):
     return done.stdout.splitlines()
 
 
-@pytest.mark.parametrize("page", ["docs/tutorial.md", "clients/python/README.md", "docs/guides/http-clients.md"])
+@pytest.mark.parametrize("page", PAGES)
 def test_a_pages_examples_print_the_documented_output(cluster, client, tmp_path, page):
     program = "\n".join(re.findall(r"^```python\n(.*?)^```", (CHECKOUT / page).read_text(), re.MULTILINE | re.DOTALL))
     # Allow for a busy machine.

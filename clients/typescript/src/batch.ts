@@ -4,7 +4,7 @@ import { text } from './codecs.js';
 import type { ContextRead } from './context-read.js';
 import type { Core } from './core.js';
 import { decodeProblem, decodeRead, decodeWrite, type Reply, required, type WireResult } from './decode.js';
-import type { Document } from './encode.js';
+import { type Document, FIRST_ATTEMPT } from './encode.js';
 import {
   type ErrorCode,
   type Failure,
@@ -33,6 +33,8 @@ export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 interface Item<T> {
   document: Document;
   repeat?: boolean;
+  /** Whether the caller has chosen the idempotency key. */
+  hasOwnKey?: boolean;
   contextRead?: ContextRead;
   result?: BatchResult<T>;
 }
@@ -45,6 +47,7 @@ export async function batch<T>(
   const items = operations.map((operation): Item<T> => ({
     document: core.encode(operation),
     repeat: operation.op !== 'get' && operation.repeat,
+    hasOwnKey: operation.op !== 'get' && operation.idempotencyKey !== undefined,
   }));
   // Rejects an invalid patch before any round is sent.
   for (const { document } of items) formatJson(document);
@@ -78,7 +81,9 @@ const isPlainIncrement = (document: Document) =>
 
 /** Returns whether two operations on one key are both gets, or both plain increments with the same lifetime. */
 function commute(first: Document, second: Document): boolean {
-  if (isPlainIncrement(first) && isPlainIncrement(second)) return first.ttl === second.ttl;
+  if (isPlainIncrement(first) && isPlainIncrement(second)) {
+    return first.ttl === second.ttl && first.keep_ttl === second.keep_ttl;
+  }
   return first.op === 'get' && second.op === 'get';
 }
 
@@ -229,5 +234,6 @@ async function send<T>(
   const firstAttempts = items.flatMap(({ document }) => document.firstAttemptAt ?? []);
   const firstAttemptAt = firstAttempts.length > 0 ? Math.min(...firstAttempts) : undefined;
   const request = { method: 'POST', path: '/v1/batch', body: formatJson({ ops }), writes, explain, firstAttemptAt };
-  return core.nodes.tryCall(request, decode, options);
+  const headers = items.some(({ hasOwnKey }) => hasOwnKey) ? {} : FIRST_ATTEMPT;
+  return core.nodes.tryCall({ ...request, headers }, decode, options);
 }

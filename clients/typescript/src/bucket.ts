@@ -1,15 +1,17 @@
 import { batch, type BatchResult } from './batch.js';
-import { CALL, checked } from './checks.js';
+import { BUCKET, CALL, checked } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, required } from './decode.js';
 import { deleteRange } from './delete-range.js';
 import { ensure, logUnconfirmed } from './ensure.js';
+import { NotAppliedError } from './errors.js';
 import { dropIndex, ensureIndex, indexes, type IndexStatus } from './indexes.js';
 import { Load } from './load.js';
 import { type Lock, lock, tryLock } from './lock.js';
 import { nearRead } from './near-read.js';
 import type {
+  BucketOptions,
   BucketSettings,
   CallOptions,
   CountOptions,
@@ -153,6 +155,20 @@ export class Bucket<T> {
     return this.#core.run({ ...options, op: 'increment', key, amount }, (result, keyB64) =>
       BigInt(required('the sum', decodeEntry(keyB64, result, text).value)),
     );
+  }
+
+  /**
+   * Gives a value the expiry of `ttlMs`, or of the handle or bucket. Returns false if the key has no value.
+   * It never revives a key, and never undoes a concurrent write.
+   */
+  async touch(key: Key, options: BucketOptions = {}): Promise<boolean> {
+    const step = { ...checked(options, BUCKET), op: 'patch', key } as const;
+    try {
+      return await this.#core.run(step, () => true, (document) => ({ ...document, touch: true }));
+    } catch (error) {
+      if (error instanceof NotAppliedError && error.code === 'not_known') return false;
+      throw error;
+    }
   }
 
   /** Changes a counter, set or map, and returns its new state. */

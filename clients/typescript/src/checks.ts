@@ -3,20 +3,21 @@
 export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache', 'injectTrace', 'onCacheProblem'];
 export const CALL = ['timeoutMs', 'signal'];
 export const READ = ['r', 'sloppy', 'explain'];
-export const LEVELS = ['w', 'durable', 'sloppy', 'explain'];
+export const LEVELS = ['w', 'durable', 'sloppy', 'explain', 'oneRoundTrip'];
 export const DESCRIPTION = ['meta', 'contentType'];
 export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
 export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];
 export const RETRY = ['idempotencyKey', 'repeat', 'firstAttemptAt'];
+const EXPIRY = ['ttlMs', 'keepTtl'];
 const WRITE = ['r', ...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', ...RETRY];
 
 /** The fields that each kind of operation can have, besides `op` and `key`. */
 export const FIELDS = {
   get: READ,
-  put: [...WRITE, 'ttlMs', 'value', ...DESCRIPTION],
+  put: [...WRITE, ...EXPIRY, 'value', ...DESCRIPTION],
   delete: WRITE,
-  increment: [...WRITE, 'ttlMs', 'amount'],
-  patch: [...WRITE, 'ttlMs', ...PATCH_PARTS],
+  increment: [...WRITE, ...EXPIRY, 'amount'],
+  patch: [...WRITE, ...EXPIRY, ...PATCH_PARTS],
 };
 
 /** Rejects other options than `allowed`, and returns those that are set. */

@@ -22,6 +22,9 @@ export function implies(strong: Level, weak: Level): boolean {
   return (count(weak) ?? Infinity) <= (count(strong) ?? 1);
 }
 
+/** Returns whether a write is a touch, or a put that keeps the expiry. Its coordinator must have the current value. */
+export const usesExpiry = (write: Document): boolean => !!write.touch || (write.op === 'put' && !!write.keep_ttl);
+
 /** The reads that one write still needs. The caller sends `nextRead` and reports its result, until none is left. */
 export class ContextRead {
   private readonly takesContext: boolean;
@@ -40,7 +43,7 @@ export class ContextRead {
 
   /** Returns whether a later request must carry the floor of the first read. */
   needsSession(): boolean {
-    return this.r !== undefined && (this.w === undefined || !implies(this.r, this.w));
+    return this.r !== undefined && (this.w === undefined || !implies(this.r, this.w) || usesExpiry(this.write));
   }
 
   nextRead(): Document | undefined {
@@ -52,7 +55,7 @@ export class ContextRead {
 
   succeed(context: string | undefined): void {
     if (this.takesContext) this.write.context = context;
-    if (!this.needsSession()) this.w = undefined;
+    if (this.r === undefined || (this.w !== undefined && implies(this.r, this.w))) this.w = undefined;
     this.r = undefined;
   }
 
@@ -72,7 +75,8 @@ export class ContextRead {
       return code === 'forbidden' && (!this.takesContext || w === 'any') ? undefined : error;
     }
     if (this.mayMiss) return undefined;
-    const detail = `cannot read at r=${r} what to remove; to accept less, pass w and no r to the call: ${error.detail}`;
+    const subject = usesExpiry(this.write) ? 'the current expiry' : 'what to remove';
+    const detail = `cannot read at r=${r} ${subject}; to accept less, pass w and no r to the call: ${error.detail}`;
     return new NotAppliedError({ code, detail, reason, requestId, retryAfterMs, mayApply: false });
   }
 }

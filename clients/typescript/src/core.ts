@@ -3,7 +3,7 @@
 import type { CacheState } from './cache-state.js';
 import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
-import { ContextRead, implies } from './context-read.js';
+import { ContextRead, implies, usesExpiry } from './context-read.js';
 import {
   decodeRead,
   decodeWrite,
@@ -211,18 +211,20 @@ export class Core<T> {
   /** Returns the reads that a write needs in order to replace the current values, if it needs any. */
   async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<ContextRead | undefined> {
     const removes = write.op === 'delete' || !!write.remove || !!write.clear;
-    const replaces = removes || write.op === 'put' || write.set;
+    const hasCondition = write.context || write.if_match || write.if_none_match;
+    const replaces = (removes || write.op === 'put' || write.set) && !hasCondition;
     const skipsRead = operation.op !== 'get' && (operation.blind || operation.repeat);
-    if (skipsRead || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
+    if (skipsRead || !(replaces || usesExpiry(write))) return undefined;
     const settings = await this.settings(options);
     const w = write.w ?? settings.w;
     const readLevel = operation.r ?? this.defaults.r ?? settings.r;
     const r = implies(w, readLevel) ? undefined : readLevel;
-    // A removal that misses a version has no effect, so only the call itself can accept that.
-    const mayMiss = !removes || ('w' in operation && operation.w !== undefined && operation.r === undefined);
-    if (!settings.needsContext) {
-      const needsFloor = (removes || write.op === 'put') && settings.replacesOnlySeen && r !== undefined;
-      return needsFloor ? new ContextRead(write, r, undefined, mayMiss) : undefined;
+    // A removal or an expiry that misses a version is wrong, so only the call itself can accept that.
+    const asksForLess = 'w' in operation && operation.w !== undefined && operation.r === undefined;
+    const mayMiss = asksForLess || !(removes || usesExpiry(write));
+    if (!(replaces && settings.needsContext)) {
+      const needsFloor = usesExpiry(write) || ((removes || write.op === 'put') && settings.replacesOnlySeen);
+      return needsFloor && r !== undefined ? new ContextRead(write, r, undefined, mayMiss) : undefined;
     }
     if (write.idempotency_key !== undefined) {
       // A repeat would read another context, and the node would take it for a different request.

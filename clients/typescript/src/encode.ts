@@ -8,6 +8,9 @@ import { checkDuration, formatDuration } from './time.js';
 
 const MAX_KEY_BYTES = 1024;
 
+/** Says that the client has just made up the idempotency keys. The age of a retry overrides it. */
+export const FIRST_ATTEMPT = { 'quorate-attempt': 'first' };
+
 export interface Document extends Patch {
   op: 'get' | 'put' | 'delete' | 'patch';
   key_b64: string;
@@ -21,6 +24,10 @@ export interface Document extends Patch {
   repair?: 'async';
   ttl?: string;
   expires_at?: string;
+  // These three are sent only if set, because an older node refuses them.
+  keep_ttl?: true;
+  touch?: true;
+  one_round_trip?: true;
   context?: string;
   floor?: string;
   if_match?: string;
@@ -123,6 +130,8 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
       value_b64: toBase64(codec.encode(operation.value)),
       content_type: checkHeader('contentType', given.contentType ?? codec.contentType),
     }),
+    keep_ttl: given.keepTtl ? true : undefined,
+    one_round_trip: given.oneRoundTrip ? true : undefined,
     add: encodeMembers('add', given.add),
     remove: encodeMembers('remove', given.remove),
     context: checkHeader('context', given.context),
@@ -135,6 +144,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
 
 export function objectRequest(bucket: string, document: Document): Request {
   const { op, key_b64, r, w, sloppy, durable, repair, ttl, expires_at, if_match, value_b64 } = document;
+  const { keep_ttl, touch, one_round_trip } = document;
   const headers: Request['headers'] = {
     'quorate-context': document.context,
     'quorate-floor': document.floor,
@@ -143,6 +153,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'if-none-match': document.if_none_match,
     'quorate-lease': document.lease,
     'quorate-role': document.role,
+    ...(document.context && document.idempotency_key === undefined && FIRST_ATTEMPT),
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);
@@ -150,7 +161,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     method: op.toUpperCase(),
     // A key in the path would be subject to URL normalisation, such as the removal of `..`.
     path: `/v1/kv/${bucket}`,
-    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at },
+    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at, keep_ttl, touch, one_round_trip },
     headers,
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',

@@ -26,6 +26,8 @@ interface WriteLevels extends CallOptions, Explainable {
   w?: Level;
   durable?: number;
   sloppy?: boolean;
+  /** Skips the node's search for another attempt. A late copy of the request can then undo a later write. */
+  oneRoundTrip?: boolean;
 }
 
 interface Expiry {
@@ -69,7 +71,11 @@ export interface DeleteOptions extends WriteLevels {
   firstAttemptAt?: number;
 }
 
-export interface PatchOptions extends DeleteOptions, Expiry {}
+export interface PatchOptions extends DeleteOptions, Expiry {
+  /** Keeps the expiry of a key that has a value. `ttlMs` then applies only to a new key. */
+  keepTtl?: boolean;
+}
+
 export interface PutOptions extends PatchOptions, Description {}
 
 /** A change to a counter, set or map. */

@@ -9,7 +9,11 @@ import { run } from './cluster.js';
 import { client, cluster } from './fixtures.js';
 
 const CHECKOUT = process.env.QUORATE_CHECKOUT ?? assert.fail('set QUORATE_CHECKOUT');
-const PAGES = { readme: 'clients/typescript/README.md', guide: 'docs/guides/http-clients.md' };
+const PAGES = {
+  readme: 'clients/typescript/README.md',
+  guide: 'docs/guides/http-clients.md',
+  expiry: 'docs/guides/expiry.md',
+};
 
 /** Joins a page's examples into one program, which uses the test cluster and allows for a busy machine. */
 function program(page: string): string {
@@ -21,7 +25,7 @@ function program(page: string): string {
     .replace(/http:\/\/127\.0\.0\.1:74(\d)0/g, (_, node: string) => cluster.endpoints[+node]!);
 }
 
-test('the examples in the README and the guide compile and print the documented output', async () => {
+test('the examples in the README and the guides compile and print the documented output', async () => {
   for (const [name, page] of Object.entries(PAGES)) writeFileSync(`${name}.ts`, program(page));
   const options = ['--strict', '--target', 'es2022', '--module', 'nodenext', '--skipDefaultLibCheck'];
   await run('tsc', [...options, ...Object.keys(PAGES).map((name) => `${name}.ts`)]);

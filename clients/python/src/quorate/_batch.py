@@ -73,7 +73,7 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
 def _commute(first: Document, second: Document) -> bool:
     """Returns whether two operations on one key are both gets, or both plain increments with the same lifetime."""
     if all("increment" in document and not document.keys() & _ORDERED_FIELDS for document in (first, second)):
-        return first.get("ttl") == second.get("ttl")
+        return all(first.get(name) == second.get(name) for name in ("ttl", "keep_ttl"))
     return bool(first["op"] == second["op"] == "get")
 
 
@@ -135,6 +135,7 @@ def _split(documents: dict[int, Document]) -> Iterator[dict[int, Document]]:
 
 
 def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
+    headers = {} if any("idempotency_key" in document for document in documents.values()) else wire.FIRST_ATTEMPT
     for document in documents.values():
         document["bucket"] = bucket.name
         if document["op"] != "get":
@@ -142,11 +143,13 @@ def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dic
     results: dict[int, BatchResult[T]] = {}
     for part in _split(documents):
         with bucket.invalidating([document["key_b64"] for document in part.values() if document["op"] != "get"]):
-            results |= yield from _send_with_retries(bucket, part)
+            results |= yield from _send_with_retries(bucket, part, headers)
     return results
 
 
-def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
+def _send_with_retries(
+    bucket: BucketCore[T], part: dict[int, Document], headers: dict[str, str]
+) -> Plan[dict[int, BatchResult[T]]]:
     """Sends one request's operations, and again those that fail with a transient error."""
     timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
@@ -163,7 +166,7 @@ def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan
         oldest = min((first_attempts[index] for index in pending.keys() & first_attempts), default=None)
         time_left = max(deadline - time.monotonic(), 0.001)
         try:
-            replies, in_doubt, node = yield from _send(bucket, documents, time_left, oldest)
+            replies, in_doubt, node = yield from _send(bucket, documents, headers, time_left, oldest)
         except RequestError as error:
             replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
         for (index, document), reply in zip(pending.items(), replies, strict=True):
@@ -208,7 +211,11 @@ def _send_with_retries(bucket: BucketCore[T], part: dict[int, Document]) -> Plan
 
 
 def _send(
-    bucket: BucketCore[T], documents: list[Document], timeout: float, first_attempt_at: float | None
+    bucket: BucketCore[T],
+    documents: list[Document],
+    headers: dict[str, str],
+    timeout: float,
+    first_attempt_at: float | None,
 ) -> Plan[tuple[list[_Reply[T]], bool, int]]:
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
@@ -233,5 +240,6 @@ def _send(
     explain = any(document.get("explain") for document in documents)
     ops = [{name: value for name, value in document.items() if name != "explain"} for document in documents]
     request = wire.Request("POST", "/v1/batch", body=encode_json({"ops": ops}), writes=writes, explain=explain)
+    request.headers |= headers
     request.first_attempt_at = first_attempt_at
     return (yield from bucket.nodes.call_with_doubt(request, decode, timeout))

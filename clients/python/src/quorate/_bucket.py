@@ -11,12 +11,12 @@ import httpx
 from . import _wire as wire
 from ._cache_state import CacheState
 from ._codecs import Codec
-from ._context_read import ContextRead, implies
+from ._context_read import ContextRead, implies, uses_expiry
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._moment import Moment
 from ._near_cache import SINGLE_REPLICA, NearCache
-from ._operations import Duration, Get, Increment, Key, Operation
+from ._operations import Duration, Get, Increment, Key, Operation, Touch
 from ._plan import Plan
 from ._problems import CacheProblem, CacheProblemKind
 from ._results import ReadResult, WriteResult
@@ -205,19 +205,20 @@ class BucketCore(Generic[T]):
         """Returns the reads that a write needs in order to replace the current values, if it needs any."""
         removes = write["op"] == "delete" or bool(write.keys() & {"remove", "clear"})
         replaces = removes or write["op"] == "put" or "set" in write
+        replaces = replaces and not write.keys() & {"context", "if_match", "if_none_match"}
         skips_read = write.pop("blind", False) or write.get("repeat")
-        if skips_read or not replaces or write.keys() & {"context", "if_match", "if_none_match"}:
+        if skips_read or not (replaces or uses_expiry(write)):
             return None
         settings = yield from self.settings(write.get("timeout"))
         w = write.get("w", settings.w)
         r = operation.options.get("r", self.defaults.get("r", settings.r))
         if implies(w, r):
             r = None
-        # A removal that misses a version has no effect, so only the call itself can accept that.
-        may_miss = not removes or ("w" in operation.options and "r" not in operation.options)
-        if not settings.needs_context:
-            needs_floor = (removes or write["op"] == "put") and settings.replaces_only_seen and r is not None
-            return ContextRead(write, r, None, may_miss) if needs_floor else None
+        # A removal or an expiry that misses a version is wrong, so only the call itself can accept that.
+        may_miss = not (removes or uses_expiry(write)) or ("w" in operation.options and "r" not in operation.options)
+        if not (replaces and settings.needs_context):
+            needs_floor = uses_expiry(write) or ((removes or write["op"] == "put") and settings.replaces_only_seen)
+            return ContextRead(write, r, None, may_miss) if needs_floor and r is not None else None
         if "idempotency_key" in write:
             # A repeat would read another context, and the node would take it for a different request.
             raise ValueError(f"in bucket {self.name}, a write with an idempotency_key needs a context or blind=True")
@@ -265,6 +266,14 @@ class BucketCore(Generic[T]):
 
     def increment(self, operation: Increment) -> Plan[int]:
         return self._run(operation, lambda result: int(result["siblings"][0]["value"]))
+
+    def touch(self, operation: Touch) -> Plan[bool]:
+        try:
+            return (yield from self._run(operation, lambda _: True))
+        except NotAppliedError as error:
+            if error.code is not ErrorCode.NOT_KNOWN:
+                raise
+            return False
 
     def versioned_get(self, key: Key, options: dict[str, Any]) -> Plan[Get]:
         """Returns a get whose result has an ETag and a usable context. In a linearizable bucket that takes a quorum."""

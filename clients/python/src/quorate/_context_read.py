@@ -30,6 +30,11 @@ def implies(strong: Level | str, weak: Level | str) -> bool:
     return needed is not None and needed <= (_count(strong) or 1)
 
 
+def uses_expiry(write: Document) -> bool:
+    """Returns whether a write is a touch or a put with `keep_ttl`, whose coordinator needs the current value."""
+    return "touch" in write or (write["op"] == "put" and "keep_ttl" in write)
+
+
 @dataclass
 class ContextRead:
     """The reads that one write still needs. The caller sends `next_read` and reports its result, until none is left."""
@@ -47,7 +52,7 @@ class ContextRead:
 
     def needs_session(self) -> bool:
         """Returns whether a later request must carry the floor of the first read."""
-        return self.r is not None and (self.w is None or not implies(self.r, self.w))
+        return self.r is not None and (self.w is None or not implies(self.r, self.w) or uses_expiry(self.write))
 
     def next_read(self) -> Document | None:
         level = self.w if self.r is None else self.r
@@ -62,7 +67,7 @@ class ContextRead:
     def succeed(self, context: str) -> None:
         if self._takes_context:
             self.write["context"] = context
-        if not self.needs_session():
+        if self.r is None or (self.w is not None and implies(self.r, self.w)):
             self.w = None
         self.r = None
 
@@ -81,5 +86,6 @@ class ContextRead:
             return None if only_writes else error
         if self.may_miss:
             return None
-        detail = f"cannot read at r={level} what to remove; to accept less, pass w and no r to the call: {error.detail}"
+        subject = "the current expiry" if uses_expiry(self.write) else "what to remove"
+        detail = f"cannot read at r={level} {subject}; to accept less, pass w and no r to the call: {error.detail}"
         return NotAppliedError(replace(error.args[0], detail=detail))

@@ -28,6 +28,8 @@ class _WriteLevels(TypedDict, total=False):
     sloppy: bool
     timeout: Duration
     explain: bool
+    one_round_trip: bool
+    """Skips the node's search for another attempt. A late copy of the request can then undo a later write."""
 
 
 class _Expiry(TypedDict, total=False):
@@ -60,7 +62,12 @@ class DeleteOptions(_WriteLevels, total=False):
     first_attempt_at: float
 
 
-class IncrementOptions(DeleteOptions, _Expiry):
+class IncrementOptions(DeleteOptions, _Expiry, total=False):
+    keep_ttl: bool
+    """Whether a key that has a value keeps its expiry. `ttl` then applies only to a new key."""
+
+
+class TouchOptions(BucketOptions):
     pass
 
 
@@ -129,6 +136,14 @@ class Patch(Operation[Never]):
 
     def __init__(self, key: Key, **options: Unpack[PatchOptions]) -> None:
         super().__init__(key, options)
+
+
+class Touch(Operation[Never]):
+    kind, allowed = "patch", TouchOptions
+
+    def __init__(self, key: Key, **options: Unpack[TouchOptions]) -> None:
+        super().__init__(key, options)
+        self.options["touch"] = True
 
 
 class Increment(Operation[Never]):

@@ -34,6 +34,8 @@ from ._operations import (
     Put,
     PutOptions,
     ReadOptions,
+    Touch,
+    TouchOptions,
     UpdateOptions,
     checked,
 )
@@ -192,6 +194,13 @@ class Bucket(Generic[T]):
     def increment(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> int:
         """Adds to a number in a counter, linearizable or cache bucket, and returns the sum."""
         return self._client._run(self._core.increment(Increment(key, amount, **options)))
+
+    def touch(self, key: Key, **options: Unpack[TouchOptions]) -> bool:
+        """Gives a value the expiry of `ttl`, or of the handle or bucket. Returns `False` if the key has no value.
+
+        It never revives a key, and never undoes a concurrent write.
+        """
+        return self._client._run(self._core.touch(Touch(key, **options)))
 
     def patch(self, key: Key, **options: Unpack[PatchOptions]) -> ReadResult[T]:
         """Changes a counter, set or map with `add`, `remove`, `set`, `increment` and `clear`."""

@@ -23,8 +23,13 @@ from ._results import Entry, ReadResult, Sibling, WriteResult
 T = TypeVar("T")
 Document = dict[str, Any]
 
+FIRST_ATTEMPT = {"quorate-attempt": "first"}
+"""Says that the client has just made up the idempotency keys. The age of a retry overrides it."""
+
 _MAX_KEY_BYTES = 1024
 _PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
+# They are sent only if set, because an older node refuses them.
+_FLAGS = ("keep_ttl", "touch", "one_round_trip")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
     "context": "quorate-context",
@@ -122,6 +127,9 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
         document.setdefault("content_type", codec.content_type)
     if document.get("ttl", "never") != "never":
         document["ttl"] = format_duration(seconds("ttl", document["ttl"]))
+    for name in _FLAGS:
+        if document.pop(name, False):
+            document[name] = True
     if document.pop("if_absent", False):
         document["if_none_match"] = "*"
     if "increment" in document:
@@ -149,9 +157,11 @@ def object_request(bucket: str, document: Document) -> Request:
     request.first_attempt_at = document.get("first_attempt_at")
     request.explain = document.get("explain", False)
     request.is_optional = document.get("is_optional", False)
-    request.query = {name: document[name] for name in _PARAMETERS if name in document}
+    request.query = {name: document[name] for name in _PARAMETERS + _FLAGS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
     request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}
+    if "context" in document and request.idempotency_key is None:
+        request.headers |= FIRST_ATTEMPT
     if etag := document.get("if_match"):
         request.headers["if-match"] = etag if etag == "*" else f'"{etag}"'
     if document["op"] == "put":
