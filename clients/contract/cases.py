@@ -1,9 +1,10 @@
 """The means with which a scenario is declared, calls a client and inspects the nodes."""
 
+import base64
 import json
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, TypeVar
@@ -120,21 +121,43 @@ class Case:
     def values(self, r: str = "all") -> list[Any]:
         return [json.loads(sibling["value"]) for sibling in self.siblings(r) if not sibling.get("deleted")]
 
-    @contextmanager
-    def before_first_put(self, action: Callable[[], int | None]) -> Iterator[Handle]:
+    def before_first_put(self, action: Callable[[], int | None]) -> AbstractContextManager[Handle]:
         """Yields a handle through a proxy, which fails the first PUT with the status that `action` returns, if any."""
-        nodes = self.nodes
         actions = [action]
+
+        def put(send: Callable[[str], httpx.Response]) -> httpx.Response:
+            status = actions.pop()() if actions else None
+            return httpx.Response(status) if status else send("")
+
+        return self._proxy(put)
+
+    def recording_reads(self, reads: list[bool]) -> AbstractContextManager[Handle]:
+        """Yields a handle through a proxy, which records for each PUT whether its node first read another replica."""
+
+        def put(send: Callable[[str], httpx.Response]) -> httpx.Response:
+            response = send("&explain=1")
+            if explain := response.headers.get("quorate-explain"):
+                steps = json.loads(base64.urlsafe_b64decode(explain + "==")).get("steps", [])
+                reads.append(any(step["step"] == "read" for step in steps))
+            return response
+
+        return self._proxy(put)
+
+    @contextmanager
+    def _proxy(self, put: Callable[[Callable[[str], httpx.Response]], httpx.Response]) -> Iterator[Handle]:
+        """Forwards to the near node. `put` handles each PUT, and can send it with further parameters."""
+        nodes = self.nodes
 
         class Proxy(BaseHTTPRequestHandler):
             def serve(self) -> None:
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 headers = [(name.encode(), value.encode("latin-1")) for name, value in self.headers.items()]
-                if self.command == "PUT" and actions and (status := actions.pop()()):
-                    response = httpx.Response(status)
-                else:
-                    response = nodes.http.request(self.command, nodes.near + self.path, headers=headers, content=body)
 
+                def send(parameters: str) -> httpx.Response:
+                    url = nodes.near + self.path + parameters
+                    return nodes.http.request(self.command, url, headers=headers, content=body)
+
+                response = put(send) if self.command == "PUT" else send("")
                 self.send_response_only(response.status_code)
                 for name, value in [*response.headers.raw, (b"connection", b"close")]:
                     self.send_header(name.decode(), value.decode("latin-1"))
@@ -156,10 +179,11 @@ def equal(actual: object, expected: object) -> None:
 
 
 @contextmanager
-def fails(kind: str) -> Iterator[None]:
+def fails(kind: str, naming: str = "") -> Iterator[None]:
     try:
         yield
     except CallError as error:
         assert error.kind == kind, f"expected an error of the kind {kind}, got {error}"  # noqa: PT017
+        assert naming in str(error), f"expected an error that names {naming}, got {error}"  # noqa: PT017
     else:
         raise AssertionError(f"expected an error of the kind {kind}, but the call succeeded")

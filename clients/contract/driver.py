@@ -49,6 +49,10 @@ def run(op: str, endpoint: str, bucket: str, key: str, argument: Any, handle: An
             [result] = items.batch([Put(key, [argument], **options) if op == "batch_put" else Delete(key, **options)])
             if isinstance(result, RequestError):
                 raise result
+        case "touch":
+            return items.touch(key, **options)
+        case "increment":
+            return items.increment(key, **options)
         case "remove":
             items.patch(key, remove=[argument], **options)
         case "update" | "update_atomically":

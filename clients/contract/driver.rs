@@ -61,6 +61,10 @@ fn with_option(bucket: BucketHandle, (name, value): (&String, &Value)) -> Bucket
     match name.as_str() {
         "r" => bucket.read_level(level()),
         "w" => bucket.write_level(level()),
+        // The operation `touch` applies it.
+        "ttl" if value == "never" => bucket,
+        "keep_ttl" => bucket.keep_ttl(),
+        "one_round_trip" => bucket.one_round_trip(),
         "ttl" => bucket.ttl(seconds()),
         "timeout" => bucket.timeout(seconds()),
         _ => panic!("unknown option {name}"),
@@ -94,6 +98,9 @@ impl Driver {
             "put" => json!(bucket.put(key, &[item()].into()).await?),
             "delete" => json!(bucket.delete(key).await?),
             "batch_put" => json!(bucket.put_many([(key, &Items::from([item()]))]).await.remove(0)?),
+            "touch" if call.options.get("ttl").is_some_and(|ttl| ttl == "never") => json!(bucket.persist(key).await?),
+            "touch" => json!(bucket.touch(key).await?),
+            "increment" => json!(bucket.increment(key, 1).await?),
             "remove" => json!(adjust(client.open_bucket(&call.bucket)?).sets().remove(key, &item()).await?),
             "update" => json!(bucket.update(key, merged).await?),
             "update_entry" => {

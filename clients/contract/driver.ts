@@ -59,6 +59,10 @@ async function run({ op, key, argument, ...call }: Call): Promise<unknown> {
       if (result instanceof RequestError) throw result;
       return;
     }
+    case 'touch':
+      return bucket.touch(key, options);
+    case 'increment':
+      return Number(await bucket.increment(key, 1, options));
     case 'remove':
       return void (await bucket.patch(key, { remove: [item] }, options));
     case 'update':

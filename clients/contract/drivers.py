@@ -125,6 +125,10 @@ class CommandDriver:
                 run("put", *target, json.dumps([call.argument]))
             case "delete":
                 run("delete", *target, accepted=(not_found,))
+            case "touch":
+                return bool(run("touch", *target, "-ojson", accepted=(not_found,)))
+            case "increment":
+                return int(run("incr", *target))
             case "remove":
                 run("patch", *target, f"--remove={call.argument}")
             case "update":

@@ -1,6 +1,7 @@
 """The promises of docs/guides/client-contract.md, as scenarios for every client."""
 
 import itertools
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -221,6 +222,92 @@ def a_value_that_expires_during_an_update_stays_expired(case: Case) -> None:
             if delayed.update("b") == ["a", "b"]:
                 break
     equal(case.values(), [])
+
+
+def is_refused_by_an_older_node(case: Case, option: str, call: Callable[[], object]) -> bool:
+    """Returns whether the nodes lack an option, after checking that they say so and store nothing."""
+    if case.nodes.release >= (0, 8):
+        return False
+
+    before = case.siblings()
+    with fails("other" if case.client == "cli" else "not_applied", naming=option):
+        call()
+    equal(case.siblings(), before)
+    return True
+
+
+@scenario("expiry", basic=True)
+@scenario("expiry", bucket={"r": "all", "w": "one"})
+@scenario("expiry", bucket={"r": "all", "w": "one", "mode": "lww"})
+@scenario("expiry", bucket={"r": "each_quorum", "w": "local_quorum", "blind_writes": "overwrite"})
+@scenario("expiry", bucket=LINEARIZABLE)
+def a_put_can_keep_the_expiry_or_set_it_only_on_creation(case: Case) -> None:
+    if is_refused_by_an_older_node(case, "keep_ttl", lambda: case.near.put("a", keep_ttl=True)):
+        return
+
+    case.far.put("a", ttl=HOUR, keep_ttl=True)
+    case.near.put("b", ttl=5 * HOUR, keep_ttl=True)
+    case.far.put("c", keep_ttl=True)
+    equal([case.values(), lifetime(case.siblings()[0])], [[["c"]], 1])
+
+
+@scenario("expiry", basic=True)
+@scenario("expiry", bucket={"r": "all", "w": "one"})
+@scenario("expiry", bucket={"r": "all", "w": "one", "mode": "lww"})
+@scenario("expiry", bucket=LINEARIZABLE)
+def a_touch_changes_only_the_expiry_and_revives_nothing(case: Case) -> None:
+    if is_refused_by_an_older_node(case, "touch", lambda: case.near.touch(ttl=HOUR)):
+        return
+
+    equal(case.near.touch(ttl=HOUR), False)
+    case.far.put("a", ttl=HOUR)
+    equal(case.near.touch(ttl=3 * HOUR), True)
+    equal([case.values(), lifetime(case.siblings()[0])], [[["a"]], 3])
+    equal(case.far.touch(ttl="never"), True)
+    equal(case.siblings()[0].get("expires_at"), None)
+
+    case.far.delete()
+    equal(case.near.touch(ttl=HOUR), False)
+    equal(case.values(), [])
+
+
+@scenario("expiry", bucket={"mode": "counter"})
+@scenario("expiry", bucket=LINEARIZABLE)
+def an_increment_can_set_the_expiry_only_on_creation(case: Case) -> None:
+    if is_refused_by_an_older_node(case, "keep_ttl", lambda: case.near.increment(keep_ttl=True)):
+        return
+
+    equal(case.near.increment(ttl=HOUR, keep_ttl=True), 1)
+    [first] = case.siblings()
+    case.far.increment(ttl=HOUR, keep_ttl=True)
+    equal([case.values(), lifetime(first), case.siblings()[0]["expires_at"]], [[2], 1, first["expires_at"]])
+
+
+# Round trips
+
+
+@scenario("round trips", basic=True, handle={})
+@scenario("round trips", LIBRARIES, bucket={"mode": "lww"}, handle={"one_round_trip": True})
+def a_first_attempt_needs_no_read_on_its_node(case: Case, handle: dict[str, Any]) -> None:
+    if handle and is_refused_by_an_older_node(
+        case, "one_round_trip", lambda: case.near.with_options(**handle).put("a")
+    ):
+        return
+
+    reads: list[bool] = []
+    with case.recording_reads(reads) as proxied:
+        # A node that has just stalled reads before any write.
+        while len(reads) < 10 and all(reads):
+            proxied.with_options(**handle).put("a")
+    equal([all(reads), case.values()], [case.nodes.release < (0, 8), [["a"]]])
+
+
+@scenario("round trips", bucket={"mode": "lww"})
+def a_write_under_last_write_wins_looks_for_another_attempt_by_default(case: Case) -> None:
+    reads: list[bool] = []
+    with case.recording_reads(reads) as proxied:
+        proxied.put("a")
+    equal(reads, [True])
 
 
 # A function without a result. In Rust it does not compile.
