@@ -116,12 +116,14 @@ fn openapi_ids_are_unique_and_references_resolve() {
 
 /// Collects the places of the forms that break client generators. `scripts/test openapi-clients` runs those.
 fn find_unsupported_forms(value: &Value, place: &str, found: &mut Vec<String>) {
+    const CATALOGUE: &str = "/components/schemas/Code";
     let is_field = place.rsplit('/').nth(1) == Some("properties");
     let is_schema = is_field || ["/items", "/additionalProperties", "/schema"].iter().any(|end| place.ends_with(end));
     let is_binary = |form: &Value| form["schema"]["format"] == "binary";
     let forms = [
         ("the schema true", is_schema && *value == true),
-        ("a oneOf of constants", value["oneOf"][0].get("const").is_some()),
+        ("a oneOf of constants", place != CATALOGUE && value["oneOf"][0].get("const").is_some()),
+        ("a reference to the catalogue of codes", value["$ref"] == format!("#{CATALOGUE}")),
         ("an allOf", value.get("allOf").is_some()),
         ("a link with an object as its body", place.contains("/links/") && value["requestBody"].is_object()),
         ("bytes that are not binary", place.ends_with("/application/octet-stream") && !is_binary(value)),

@@ -36,7 +36,7 @@ def test_a_value_is_stored_replaced_and_deleted(bucket: str) -> None:
     assert api.get_object(bucket, "a b/c")["siblings"] == []
     with pytest.raises(og.ApiException) as refusal:
         api.get_object(bucket, "a b/c", r="9")
-    assert (refusal.value.status, refusal.value.data.code) == (400, og.Code.BAD_PARAMETER)
+    assert (refusal.value.status, refusal.value.data.code) == (400, og.ErrorCode.BAD_PARAMETER)
 
 
 def test_settings_batches_and_listings(bucket: str) -> None:

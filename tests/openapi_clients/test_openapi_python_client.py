@@ -32,7 +32,7 @@ def test_a_value_is_stored_replaced_and_deleted(bucket: str) -> None:
 
     delete_object.sync(bucket, "a b/c", client=client)
     problem = get_object.sync(bucket, "a b/c", client=client)
-    assert (problem.status, problem.code) == (404, models.Code.NOT_FOUND)
+    assert (problem.status, problem.code) == (404, models.ErrorCode.NOT_FOUND)
 
 
 def test_settings_batches_and_listings(bucket: str) -> None:

@@ -248,10 +248,10 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
         }
         "codes" => {
             let mut table = "| code | status | meaning |\n|---|---|---|\n".to_owned();
-            let codes = &documents[0]["components"]["schemas"]["Code"];
-            for (at, name) in codes["enum"].as_array().unwrap().iter().enumerate() {
-                let description = text(&codes["x-enum-descriptions"][at]);
-                table += &format!("| `{}` | {} | {description} |\n", text(name), codes["x-statuses"][at]);
+            for code in documents[0]["components"]["schemas"]["Code"]["oneOf"].as_array().unwrap() {
+                let name = text(&code["const"]);
+                let description = text(&code["description"]);
+                table += &format!("| `{name}` | {} | {description} |\n", code["x-status"]);
             }
             table
         }

@@ -208,7 +208,7 @@ def test_a_refused_request_has_the_nodes_code_and_detail(client):
 
 def test_error_codes_are_those_of_the_server(cluster):
     api = httpx.get(f"{cluster.endpoints[0]}/v1/openapi.json", trust_env=False, timeout=30).json()
-    codes = set(api["components"]["schemas"]["Code"]["enum"])
+    codes = {code["const"] for code in api["components"]["schemas"]["Code"]["oneOf"]}
     assert set(ErrorCode) - codes == {ErrorCode.UNREACHABLE, ErrorCode.UNEXPECTED}
     administration = {"paused", "precondition_required"}
     assert codes - set(ErrorCode) == administration | {"not_found", "siblings"}

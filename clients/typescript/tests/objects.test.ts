@@ -196,8 +196,8 @@ test('bad input names its cause', async () => {
 
 test('error codes are those of the server', async () => {
   const response = await fetch(`${cluster.endpoints[0]}/v1/openapi.json`);
-  const api = (await response.json()) as { components: { schemas: { Code: { enum: string[] } } } };
-  const codes = [...api.components.schemas.Code.enum, 'unreachable', 'unexpected'];
+  const api = (await response.json()) as { components: { schemas: { Code: { oneOf: { const: string }[] } } } };
+  const codes = [...api.components.schemas.Code.oneOf.map((code) => code.const), 'unreachable', 'unexpected'];
   const administration = ['paused', 'precondition_required'];
   assert.deepEqual([...ERROR_CODES, ...administration, 'not_found', 'siblings'].sort(), codes.sort());
 });

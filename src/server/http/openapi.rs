@@ -128,13 +128,13 @@ impl Schemas {
         let mut all = self.requests.take_definitions(true);
         all.extend(self.responses.take_definitions(true));
         all.values_mut().for_each(plain_schemas::simplify);
-        all.insert("Code".to_owned(), code_schema());
+        all.extend(code_schemas());
         if let Some(entry) = all.get_mut("ExplainedReplica") {
             entry["properties"]["region"] = json!({"type": "string", "description": "The node's region."});
         }
         if let Some(entry) = all.get_mut("ProblemDocument") {
             let description = entry["properties"]["code"]["description"].take();
-            entry["properties"]["code"] = json!({"$ref": "#/components/schemas/Code", "description": description});
+            entry["properties"]["code"] = json!({"$ref": "#/components/schemas/ErrorCode", "description": description});
             entry["properties"]["reason"] = json!({
                 "type": "string",
                 "description": "Specific cause, for some errors that share a code. Later releases may add reasons.",
@@ -251,17 +251,18 @@ impl Schemas {
     }
 }
 
-/// Returns the schema of error codes. Its lists have one item for each code.
-fn code_schema() -> Value {
+/// Returns the error codes in two forms. `Code` describes each, but no schema refers to it, because client generators
+/// cannot decode a `oneOf` of constants.
+fn code_schemas() -> [(String, Value); 2] {
     let codes = codes::all();
-    let list = |item: fn(&Code) -> Value| codes.iter().map(item).collect::<Value>();
-    json!({
-        "type": "string",
-        "enum": list(|code| code.name.into()),
-        "x-enum-descriptions": list(|code| code.description.into()),
-        "x-titles": list(|code| code.title.into()),
-        "x-statuses": list(|code| code.status.as_u16().into()),
-    })
+    let describe = |code: &Code| json!({"const": code.name, "title": code.title, "description": code.description, "x-status": code.status.as_u16()});
+    let described: Value = codes.iter().map(describe).collect();
+    let names: Value = codes.iter().map(|code| code.name).collect();
+
+    [
+        ("Code".to_owned(), json!({"type": "string", "oneOf": described})),
+        ("ErrorCode".to_owned(), json!({"type": "string", "enum": names})),
+    ]
 }
 
 fn headers<'a>(specs: impl Iterator<Item = &'a FieldSpec>) -> Map<String, Value> {

@@ -17,9 +17,10 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 44] = [
+const NO_SUCCESS_CASE: [(&str, &str); 45] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
+    ("touch", "would change the ETags of later cases; see clients/contract"),
     ("transaction", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("lock", "prints only the output of its command; see tests/cli/linearizable.rs"),
     ("index", "would change the layouts of later cases; see tests/cli/indexes.rs"),
@@ -95,6 +96,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "put greet/ings world hello"),
     expect_exit(2, "patch users ada --set city"),
     expect_exit(2, "incr stats visits 1.5"),
+    expect_exit(2, "touch sessions ada --ttl soon"),
     expect_exit(2, "transaction bank transfer"),
     expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
     expect_exit(2, "index create orders by-status"),
