@@ -224,6 +224,36 @@ def a_value_that_expires_during_an_update_stays_expired(case: Case) -> None:
     equal(case.values(), [])
 
 
+@scenario("expiry", LIBRARIES)
+@scenario("expiry", LIBRARIES, bucket={"mode": "lww"})
+def an_update_keeps_the_expiry_of_a_touch_after_its_read(case: Case) -> None:
+    def touch() -> None:
+        if case.nodes.release >= (0, 8):
+            case.request("PATCH", touch="true", ttl=5 * HOUR)
+
+    case.seed("a", ttl=HOUR)
+    with case.before_first_put(touch) as delayed:
+        delayed.update("b")
+    equal([case.values(), lifetime(case.siblings()[0])], [[["a", "b"]], 5 if case.nodes.release >= (0, 8) else 1])
+
+
+@scenario("expiry", LIBRARIES, bucket={"r": "all", "w": "one"})
+def an_update_through_a_lagging_replica_keeps_the_expiry_that_it_read(case: Case) -> None:
+    case.seed("a")
+    case.far.put("b", ttl=HOUR)
+    case.near.update("c")
+    equal([case.values(), lifetime(case.siblings()[0])], [[["b", "c"]], 1])
+
+
+@scenario("expiry", LIBRARIES, bucket={"role": "cache", "ttl": "1m", "backing": "store"})
+def an_update_through_a_cache_keeps_the_stored_expiry(case: Case) -> None:
+    stored = replace(case, bucket="store")
+    stored.seed("a", ttl=HOUR)
+    [before] = stored.siblings()
+    equal(case.near.update("b"), ["a", "b"])
+    equal(stored.siblings()[0].get("expires_at"), before["expires_at"] if case.nodes.release >= (0, 8) else None)
+
+
 def is_refused_by_an_older_node(case: Case, option: str, call: Callable[[], object]) -> bool:
     """Returns whether the nodes lack an option, after checking that they say so and store nothing."""
     if case.nodes.release >= (0, 8):

@@ -525,6 +525,7 @@ impl Client {
             requires_cache,
             keep_ttl,
             lookup,
+            inherits_expiry,
         } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
@@ -544,6 +545,10 @@ impl Client {
         }
         if ignores_limits {
             request.param("ignore_limits", "true".to_owned());
+        }
+        if inherits_expiry {
+            let (name, value) = crate::kv::wire::INHERIT;
+            request.header(name, value);
         }
         if keep_ttl {
             request.param("keep_ttl", "true");

@@ -64,12 +64,10 @@ impl WriteRequest {
     }
 }
 
-/// Adds a write's change of the expiry to its fingerprint. That of any other write stays as earlier releases stored it.
-pub(crate) fn mark_request(
-    (id, fingerprint): (RequestId, Fingerprint),
-    change: ExpiryChange,
-) -> (RequestId, Fingerprint) {
-    (id, Fingerprint((u128::from_le_bytes(fingerprint.0) ^ change as u128).to_le_bytes()))
+/// Makes the fingerprint of a touch differ from that of an empty put.
+pub(crate) fn mark_request(request: (RequestId, Fingerprint), change: ExpiryChange) -> (RequestId, Fingerprint) {
+    let (id, Fingerprint(hash)) = request;
+    if change == ExpiryChange::Touch { (id, Fingerprint(hash.map(|byte| !byte))) } else { request }
 }
 
 impl Error {

@@ -15,6 +15,8 @@ pub(crate) struct Inheritance {
     content_type: Option<String>,
     meta: BTreeMap<String, String>,
     expires_at: Option<Wall>,
+    /// Whether the value is from a cache, which does not show the expiry in its backing bucket.
+    is_cached: bool,
 }
 
 impl Inheritance {
@@ -26,7 +28,12 @@ impl Inheritance {
         let live = siblings.iter().filter(|sibling| sibling.value.is_some());
         let expiries: Option<Vec<Wall>> = live.map(|sibling| sibling.expires_at).collect();
         let expires_at = if defaults.has_ttl { None } else { expiries.into_iter().flatten().max() };
-        Self { content_type: newest.content_type.clone(), meta: newest.meta.clone(), expires_at }
+        Self {
+            content_type: newest.content_type.clone(),
+            meta: newest.meta.clone(),
+            expires_at,
+            is_cached: !defaults.is_store,
+        }
     }
 
     /// Returns the expiry of a write with this `ttl`, unless that sets its own.
@@ -48,7 +55,8 @@ impl Inheritance {
 
     /// Gives a put the expiry.
     pub(crate) fn apply_expiry(&self, request: WriteRequest) -> WriteRequest {
-        WriteRequest { expires_at: self.expiry(request.options.ttl), ..request }
+        let expires_at = self.expiry(request.options.ttl);
+        WriteRequest { expires_at, inherits_expiry: expires_at.is_some() || self.is_cached, ..request }
     }
 }
 

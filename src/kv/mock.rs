@@ -325,7 +325,7 @@ impl MockKv {
                 return Ok(WriteAnswer { expires_at: change.payload.expires_at, ..answer });
             }
             (ExpiryChange::Keep, Some(current)) => change.payload.expires_at = current.expires_at,
-            (ExpiryChange::Keep | ExpiryChange::Replace, _) => {}
+            _ => {}
         }
         let minted = write(&local, change, ACTOR, reading, Stamp::default(), &rules);
         if minted.object.siblings().len() > self.rules.max_siblings {

@@ -78,6 +78,8 @@ pub struct WriteRequest {
     /// Whether a node must refuse the write unless the bucket is a cache.
     pub(crate) requires_cache: bool,
     pub(crate) lookup: AttemptLookup,
+    /// Whether the put is an update that keeps the expiry which its client read. A node then looks for a newer one.
+    pub(crate) inherits_expiry: bool,
 }
 
 impl WriteRequest {
@@ -109,6 +111,7 @@ impl WriteRequest {
             ignores_limits: false,
             requires_cache: false,
             lookup: AttemptLookup::Always,
+            inherits_expiry: false,
         }
     }
 
@@ -203,7 +206,7 @@ impl WriteRequest {
 
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
     /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves,
-    /// and so is the lookup, which only affects speed.
+    /// as are the lookup and the mark of an update.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if self.is_atomic() || self.expiry_change() != ExpiryChange::Replace {
             let detail =
@@ -220,6 +223,7 @@ impl WriteRequest {
             patch: _,
             keep_ttl: _,
             lookup: _,
+            inherits_expiry: _,
             retry_age: _,
             ignores_limits: _,
             requires_cache: _,

@@ -11,7 +11,7 @@ use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 use quorate::{
-    Error, ErrorCode, Kv, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
+    Error, ErrorCode, Kv, Level, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
 };
 use serde_json::json;
 
@@ -249,4 +249,57 @@ fn touch_lasts_and_never_revives_a_deleted_key() {
         }
         assert_ne!(violations_with_touches(1, mode, Method::Imitated), [""; 0], "{mode}");
     }
+}
+
+/// Starts three nodes, and cuts off the last one after it has stored the first write.
+async fn write_and_cut(time: SimTime, settings: serde_json::Value, first: WriteRequest) -> World {
+    let world = World::of(time, Setup { partitions: 8, ..Setup::new(1, 3) }).await;
+    world.configure("b", settings).await;
+    let options = WriteOptions { w: Level::All, ttl: Lifetime::For(20 * SECOND), ..WriteOptions::default() };
+    submit(&world, 0, first.with_options(options)).await.unwrap();
+
+    world.isolate(&[2]).await;
+    time.sleep(5 * SECOND).await;
+    world
+}
+
+async fn submit(world: &World, machine: usize, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    world.cluster.kv(machine).unwrap().submit(request).await
+}
+
+fn touch_at(w: Level) -> WriteRequest {
+    WriteRequest::touch(id("b", "k")).with_options(WriteOptions { w, ttl: Lifetime::For(HOUR), ..Default::default() })
+}
+
+#[test]
+fn replica_that_missed_a_touch_keeps_the_value_that_it_takes_for_expired() {
+    sim(1, async |time| {
+        let world = write_and_cut(time, json!({"r": "quorum"}), WriteRequest::put(id("b", "k"), "touched")).await;
+        submit(&world, 0, touch_at(Level::Quorum)).await.unwrap();
+        time.sleep(20 * SECOND).await;
+
+        let at_one = WriteOptions { w: Level::One, ..WriteOptions::default() };
+        submit(&world, 2, WriteRequest::put(id("b", "k"), "blind").with_options(at_one)).await.unwrap();
+        world.heal();
+        time.sleep(20 * SECOND).await;
+
+        assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "blind+touched");
+        world.cluster.end();
+    });
+}
+
+#[test]
+fn counter_that_was_touched_beyond_a_cut_stays_deleted() {
+    sim(1, async |time| {
+        let world = write_and_cut(time, json!({"mode": "counter"}), WriteRequest::increment(id("b", "k"), 1)).await;
+        submit(&world, 0, WriteRequest::delete(id("b", "k"))).await.unwrap();
+        submit(&world, 2, touch_at(Level::One)).await.unwrap();
+        world.heal();
+        time.sleep(20 * SECOND).await;
+
+        assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "");
+        let refused = submit(&world, 0, touch_at(Level::Quorum)).await.unwrap_err();
+        assert_eq!(refused.reason(), Some(ErrorReason::NoValue));
+        world.cluster.end();
+    });
 }

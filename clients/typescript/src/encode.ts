@@ -35,6 +35,7 @@ export interface Document extends Patch {
   idempotency_key?: string;
   lease?: string;
   role?: 'cache';
+  inherit?: 'expiry';
   /** Becomes a header of the request, also in a batch. */
   firstAttemptAt?: number;
   /** A parameter of the request, also in a batch. */
@@ -153,6 +154,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'if-none-match': document.if_none_match,
     'quorate-lease': document.lease,
     'quorate-role': document.role,
+    'quorate-inherit': document.inherit,
     ...(document.context && document.idempotency_key === undefined && FIRST_ATTEMPT),
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;

@@ -25,7 +25,11 @@ export async function update<T>(
 
     try {
       const put = { ...given, op: 'put', key, value, context: current.context } as const;
-      await core.run(put, decodeWrite, (document) => inherited.complete(document, given));
+      await core.run(put, decodeWrite, (plain) => {
+        const document = inherited.complete(plain, given);
+        // The node may know a newer expiry, and a cache does not show that of its backing bucket.
+        return document.expires_at || settings.isCache ? { ...document, inherit: 'expiry' } : document;
+      });
       return value;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;

@@ -134,8 +134,8 @@ impl<C: Codec> BucketHandle<C> {
 
 impl<C> BucketHandle<C> {
     /// Adds `amount` to the key's decimal value, starting from 0, and returns the sum. The key keeps its expiry unless
-    /// the handle has a [`ttl`](Self::ttl) and does not [keep it](Self::keep_ttl). A client retries after a lost response. If the key is too busy to remember
-    /// the first attempt, the increment fails with an unknown outcome.
+    /// the handle has a [`ttl`](Self::ttl) and does not [keep it](Self::keep_ttl). A client retries after a lost response.
+    /// If the key is too busy to remember the first attempt, the increment fails with an unknown outcome.
     pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
         let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to an increment has no sum");

@@ -65,6 +65,7 @@ impl ItemDocument {
             retry_age: _,
             ignores_limits,
             requires_cache: _,
+            inherits_expiry: _,
             keep_ttl,
             lookup,
         } = match item {

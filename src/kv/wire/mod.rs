@@ -41,7 +41,11 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
 /// The header with which a client says that it has just made up the request's idempotency keys, and its only value.
+#[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const ATTEMPT: (&str, &str) = ("quorate-attempt", "first");
+/// The header that marks a PUT as an update which keeps its key's expiry, and its only value. Older nodes ignore it.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const INHERIT: (&str, &str) = ("quorate-inherit", "expiry");
 /// `Quorate-Tombstones`: `repair` asks a listing for read repair. Older nodes would refuse a query parameter.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const TOMBSTONES: &str = "quorate-tombstones";

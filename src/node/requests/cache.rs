@@ -134,7 +134,7 @@ impl CacheRequests {
             return self.write_and_invalidate(request, first_attempt, None, rules).await;
         };
         let is_delete = request.is_delete();
-        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, .. } = request;
+        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
         if patch.is_none() {
             check_write(value.as_ref(), &options, rules.max_value)?;
@@ -153,8 +153,16 @@ impl CacheRequests {
                 options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
             }
             let options = self.with_stored_floor(&stored, options).await?;
-            let write =
-                WriteRequest { value, expires_at, options, patch, keep_ttl, lookup, ..WriteRequest::delete(stored) };
+            let write = WriteRequest {
+                value,
+                expires_at,
+                options,
+                patch,
+                keep_ttl,
+                lookup,
+                inherits_expiry,
+                ..WriteRequest::delete(stored)
+            };
             return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
         }
         reject_durable(options.durable, &id.bucket)?;

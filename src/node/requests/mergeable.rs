@@ -9,7 +9,7 @@ use crate::kv::{
 };
 use crate::platform::env::bugs;
 use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
-use crate::protocol::causality::{ExpiryChange, Payload, Supersedes, VersionVector};
+use crate::protocol::causality::{ExpiryChange, Payload, Sibling, Supersedes, VersionVector};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 
@@ -75,6 +75,10 @@ impl StoreRequests {
         let Some(object) = &wrote.object else {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };
+        // It has only completed a delete.
+        if request.is_touch() && object.siblings().iter().all(Sibling::was_never_live) {
+            return Err(Error::no_value());
+        }
         let tokens = tokens_of(&keys, id, wrote.generation, object);
         let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.clock().now().earliest());
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })

@@ -8,14 +8,17 @@ use crate::kv::admin::BucketRules;
 use crate::kv::expiry::mark_request;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
-    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    ContextToken, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, ReadOptions, Value, WriteAnswer,
+    WriteOptions, WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of,
+    requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
+use crate::node::buckets::releases;
 use crate::node::state::NodeState;
 use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::ring::Release;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ObjectId, Trace};
 
@@ -68,7 +71,7 @@ impl StoreRequests {
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         request.check_touch_has_expiry(rules.ttl)?;
-        let expiry = request.expiry_change();
+        let expiry = self.expiry_change(&request, &rules);
         // A touch is validated and routed like a put.
         let value = if request.is_touch() { Some(Value::default()) } else { request.value };
         let WriteRequest { ref id, expires_at, ref options, lookup, .. } = request;
@@ -115,6 +118,27 @@ impl StoreRequests {
         admitted.confirm()?;
         wrote.explain = with_trace_id(trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
+    }
+
+    /// Decides what a write does with the current expiry. An update keeps it if it can, because the client has read at
+    /// most an older one.
+    fn expiry_change(&self, request: &WriteRequest, rules: &BucketRules) -> ExpiryChange {
+        let WriteOptions { ttl, sloppy, w, .. } = request.options;
+        let requested = request.expiry_change();
+        if !request.inherits_expiry || requested != ExpiryChange::Replace || ttl != Lifetime::UNSPECIFIED {
+            return requested;
+        }
+
+        let is_supported = releases::check_no_member_is_older(&self.node, "touch", Release::TOUCH).is_ok();
+        if sloppy || w == Level::Any || !is_supported {
+            ExpiryChange::Replace
+        } else if request.expires_at.is_some() {
+            ExpiryChange::Refresh
+        } else if rules.ttl.is_none() {
+            ExpiryChange::Keep
+        } else {
+            ExpiryChange::Replace
+        }
     }
 
     fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {

@@ -2,7 +2,8 @@
 //!
 //! A coordinator that has missed one attempt of a write assigns a second dot to another. Both dots are in the recent
 //! requests of any state that has seen both, so a merge can treat them as one version: a write that replaces either
-//! replaces both, and until then only the later one stays, with any touch of the other. A first attempt with a context therefore needs no read.
+//! replaces both, and until then only the later one stays, with any touch of the other. A first attempt with a context
+//! therefore needs no read.
 //!
 //! That cannot work in an `lww` bucket, where the second dot has already displaced every write between the two. The model
 //! is `tests/models/first_attempt.rs`.

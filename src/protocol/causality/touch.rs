@@ -21,6 +21,9 @@ pub(crate) enum ExpiryChange {
     Keep = 1,
     /// The current value gets the write's expiry.
     Touch = 2,
+    /// Like `Keep`, for a write that has the expiry of what its client read. That applies unless the coordinator has all
+    /// of the write's context, and so knows at least as much.
+    Refresh = 3,
 }
 
 impl Payload {

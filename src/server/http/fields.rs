@@ -294,6 +294,12 @@ const ATTEMPT: FieldSpec = field(
     ValueFormat::OneOf(&["first"]),
     "`first` if the client has just made up the idempotency key. A write with a context then takes one round trip",
 );
+const INHERIT: FieldSpec = field(
+    "Quorate-Inherit",
+    ValueFormat::OneOf(&["expiry"]),
+    "`expiry` marks a PUT without a `ttl` as an update. It keeps the key's current expiry, and `expires_at`, which the client \
+     has read, applies only if the node knows no newer one",
+);
 const TOMBSTONES: FieldSpec = field(
     "Quorate-Tombstones",
     ValueFormat::OneOf(&["repair"]),
@@ -370,6 +376,7 @@ pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     META,
+    INHERIT,
     UPDATE_LEASE,
     ROLE,
     CONSISTENCY,

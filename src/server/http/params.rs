@@ -461,17 +461,23 @@ pub(super) fn retry_age(headers: &HeaderMap) -> Result<Option<Duration>, Problem
     Ok(Some(Duration::from_millis(text.parse().unwrap_or(u64::MAX))))
 }
 
+/// Returns whether a header that has only one valid value is present.
+pub(super) fn has_mark(headers: &HeaderMap, (name, only): (&str, &str)) -> Result<bool, Problem> {
+    match header_text(headers, name)? {
+        Some(other) if !other.eq_ignore_ascii_case(only) => {
+            Err(Problem::bad_parameter(format!("the header {name} must be {only}, got {:?}", excerpt(other))))
+        }
+        text => Ok(text.is_some()),
+    }
+}
+
 /// Combines `Quorate-Attempt` with a write's `one_round_trip`.
 pub(super) fn attempt_lookup(headers: &HeaderMap, one_round_trip: Option<bool>) -> Result<AttemptLookup, Problem> {
-    let (name, first) = wire::ATTEMPT;
-    match header_text(headers, name)? {
-        Some(other) if !other.eq_ignore_ascii_case(first) => {
-            Err(Problem::bad_parameter(format!("Quorate-Attempt must be {first}, got {:?}", excerpt(other))))
-        }
-        _ if one_round_trip == Some(true) => Ok(AttemptLookup::Never),
-        Some(_) => Ok(AttemptLookup::UnlessMerged),
-        None => Ok(AttemptLookup::Always),
-    }
+    Ok(match (one_round_trip, has_mark(headers, wire::ATTEMPT)?) {
+        (Some(true), _) => AttemptLookup::Never,
+        (_, true) => AttemptLookup::UnlessMerged,
+        (_, false) => AttemptLookup::Always,
+    })
 }
 
 /// Rejects a value from a JSON body whose content type or metadata could not be returned as GET response headers.

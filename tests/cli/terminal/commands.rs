@@ -96,7 +96,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "put greet/ings world hello"),
     expect_exit(2, "patch users ada --set city"),
     expect_exit(2, "incr stats visits 1.5"),
-    expect_exit(2, "touch sessions ada --ttl soon"),
+    expect_exit(2, "touch sess/ions ada --ttl 1h"),
     expect_exit(2, "transaction bank transfer"),
     expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
     expect_exit(2, "index create orders by-status"),

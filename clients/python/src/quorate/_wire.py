@@ -38,6 +38,7 @@ _HEADERS = {
     "if_none_match": "if-none-match",
     "lease": "quorate-lease",
     "role": "quorate-role",
+    "inherit": "quorate-inherit",
 }
 
 

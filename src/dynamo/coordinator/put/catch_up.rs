@@ -6,6 +6,7 @@ use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{MergeCause, MergeRequest};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
@@ -45,6 +46,16 @@ pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write
             !(has_context && located.kind() == BucketKind::Siblings && located.stores().all(merges_attempts))
         }
     }
+}
+
+/// Returns whether this owner of a key with siblings may have missed a write that another owner has.
+pub(super) fn may_lack_touch(peers: &Peers, located: &ObjectRoute) -> bool {
+    if located.kind() != BucketKind::Siblings {
+        return false;
+    }
+
+    let up = peers.up();
+    located.stores().any(|owner| !up.is_up(owner)) || peers.has_incoming_hints()
 }
 
 impl Coordinator {

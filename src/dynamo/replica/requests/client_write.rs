@@ -55,6 +55,8 @@ pub(crate) struct WriteChecks {
     /// For a retry, the time since which the object must remember all requests.
     pub(crate) first_attempt: Option<FirstAttempt>,
     pub(crate) expiry: ExpiryChange,
+    /// Whether another replica may have extended a value that looks expired here.
+    pub(crate) may_lack_touch: bool,
 }
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
@@ -152,7 +154,7 @@ impl Shard {
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
         above: Stamp,
-        WriteChecks { first_attempt, expiry }: WriteChecks,
+        WriteChecks { first_attempt, expiry, may_lack_touch }: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
@@ -213,8 +215,10 @@ impl Shard {
             let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt };
             return self.apply_update(local, request, &command, writer);
         }
-        // Expired values are invisible to readers, so do not keep them as siblings.
-        let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
+        // Expired values are invisible to readers, so do not keep them as siblings. That also replaces their touched
+        // copies, so a replica that may lack one waits until it needs the room (I-TOUCH).
+        let can_shed = self.identity.is_clock_confirmed() && (!may_lack_touch || needs_room(local, request));
+        let shed = if can_shed { local.without_expired(wall, self.drift) } else { None };
         let base = shed.as_ref().unwrap_or(local);
         let mut write = write.clone();
         if write.request.is_some() {
@@ -229,7 +233,9 @@ impl Shard {
             // A collected dot would look like an unseen write and stop the object from ever expiring.
             self.gc_states.strip_context(place, context);
         }
-        if expiry == ExpiryChange::Keep
+        let knows_context =
+            matches!(&write.supersedes, causality::Supersedes::Covered(seen) if base.context().covers_all(seen));
+        if (expiry == ExpiryChange::Keep || expiry == ExpiryChange::Refresh && knows_context)
             && let Some(current) = base.longest_lived(wall)
         {
             write.payload.expires_at = current.expires_at;
@@ -258,6 +264,14 @@ impl Shard {
         self.metrics.replica.minted.inc();
         Ok(VersionedWrite { object, record, digest, dot: minted.dot, replayed: false, epoch })
     }
+}
+
+/// Returns whether the write would exceed a limit if it replaced no sibling.
+fn needs_room(local: &Object, request: &ClientWriteRequest) -> bool {
+    let payloads = local.siblings().iter().flat_map(|sibling| &sibling.payloads).chain([&request.write.payload]);
+    let bytes: usize = payloads.filter_map(|payload| payload.value.as_ref()).map(Bytes::len).sum();
+    // The other half is left for the metadata.
+    local.siblings().len() >= request.max_siblings || bytes > request.max_object / 2
 }
 
 /// Returns the original outcome of an idempotent retry, or an error if the request differs.

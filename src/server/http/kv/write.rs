@@ -62,6 +62,7 @@ pub(super) async fn parse_write(
         ignores_limits,
         requires_cache,
         lookup: params::attempt_lookup(&parts.headers, query.boolean("one_round_trip")?)?,
+        inherits_expiry: parts.method == Method::PUT && params::has_mark(&parts.headers, wire::INHERIT)?,
         keep_ttl: query.boolean("keep_ttl")?.unwrap_or(false),
         patch: query.boolean("touch")?.unwrap_or(false).then_some(Patch::Touch),
         ..WriteRequest::delete(id)
