@@ -252,14 +252,14 @@ fn touch_lasts_and_never_revives_a_deleted_key() {
 }
 
 /// Starts three nodes, and cuts off the last one after it has stored the first write.
-async fn write_and_cut(time: SimTime, settings: serde_json::Value, first: WriteRequest) -> World {
+async fn write_and_cut(time: SimTime, settings: serde_json::Value, first: WriteRequest, ttl: Duration) -> World {
     let world = World::of(time, Setup { partitions: 8, ..Setup::new(1, 3) }).await;
+    world.cluster.disable_rare_paths();
     world.configure("b", settings).await;
-    let options = WriteOptions { w: Level::All, ttl: Lifetime::For(20 * SECOND), ..WriteOptions::default() };
+    let options = WriteOptions { w: Level::All, ttl: Lifetime::For(ttl), ..WriteOptions::default() };
     submit(&world, 0, first.with_options(options)).await.unwrap();
 
     world.isolate(&[2]).await;
-    time.sleep(5 * SECOND).await;
     world
 }
 
@@ -273,25 +273,31 @@ fn touch_at(w: Level) -> WriteRequest {
 
 #[test]
 fn replica_that_missed_a_touch_keeps_the_value_that_it_takes_for_expired() {
-    sim(1, async |time| {
-        let world = write_and_cut(time, json!({"r": "quorum"}), WriteRequest::put(id("b", "k"), "touched")).await;
-        submit(&world, 0, touch_at(Level::Quorum)).await.unwrap();
-        time.sleep(20 * SECOND).await;
+    // The replica writes before and after it has marked its peers down.
+    for ttl in [300, 1_000, 2_000, 5_000].map(Duration::from_millis) {
+        sim(1, async |time| {
+            let first = WriteRequest::put(id("b", "k"), "touched");
+            let world = write_and_cut(time, json!({"r": "quorum"}), first, ttl).await;
+            submit(&world, 0, touch_at(Level::Quorum)).await.unwrap();
+            time.sleep(ttl + SECOND * 6 / 10).await;
 
-        let at_one = WriteOptions { w: Level::One, ..WriteOptions::default() };
-        submit(&world, 2, WriteRequest::put(id("b", "k"), "blind").with_options(at_one)).await.unwrap();
-        world.heal();
-        time.sleep(20 * SECOND).await;
+            let at_one = WriteOptions { w: Level::One, ..WriteOptions::default() };
+            submit(&world, 2, WriteRequest::put(id("b", "k"), "blind").with_options(at_one)).await.unwrap();
+            world.heal();
+            time.sleep(20 * SECOND).await;
 
-        assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "blind+touched");
-        world.cluster.end();
-    });
+            assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "blind+touched", "{ttl:?}");
+            world.cluster.end();
+        });
+    }
 }
 
 #[test]
 fn counter_that_was_touched_beyond_a_cut_stays_deleted() {
     sim(1, async |time| {
-        let world = write_and_cut(time, json!({"mode": "counter"}), WriteRequest::increment(id("b", "k"), 1)).await;
+        let world =
+            write_and_cut(time, json!({"mode": "counter"}), WriteRequest::increment(id("b", "k"), 1), HOUR).await;
+        time.sleep(5 * SECOND).await;
         submit(&world, 0, WriteRequest::delete(id("b", "k"))).await.unwrap();
         submit(&world, 2, touch_at(Level::One)).await.unwrap();
         world.heal();

@@ -36,9 +36,12 @@ impl Silence<'_> {
     }
 
     fn has_just_replied(self, peer: StoreId) -> bool {
+        self.age_of_last_reply(peer).is_some_and(|age| age < SILENT_AFTER || age < self.limit(peer))
+    }
+
+    pub(crate) fn age_of_last_reply(self, peer: StoreId) -> Option<Duration> {
         let last = self.0.inner.last_replies.lock().get(&peer).copied();
-        let age = last.map(|last| self.0.inner.env.clock.now().since(last));
-        age.is_some_and(|age| age < SILENT_AFTER || age < self.limit(peer))
+        last.map(|last| self.0.inner.env.clock.now().since(last))
     }
 
     /// Returns whether `peer` is silent, given that it has left a request unanswered for `waited`.

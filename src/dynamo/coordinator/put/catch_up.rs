@@ -5,8 +5,8 @@
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
-use crate::dynamo::coordinator::state::{Coordinator, time_left};
-use crate::dynamo::peers::Peers;
+use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
+use crate::dynamo::peers::Silence;
 use crate::dynamo::replica::{MergeCause, MergeRequest};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
@@ -48,14 +48,17 @@ pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write
     }
 }
 
-/// Returns whether this owner of a key with siblings may have missed a write that another owner has.
-pub(super) fn may_lack_touch(peers: &Peers, located: &ObjectRoute) -> bool {
+/// Returns whether this owner of a key with siblings may have missed the touch of a value that looks expired. A write
+/// removes values that expired `max_clock_drift` ago, so a more recent reply from an owner has followed its touch.
+pub(super) fn may_lack_touch(inner: &Inner, located: &ObjectRoute) -> bool {
     if located.kind() != BucketKind::Siblings {
         return false;
     }
 
-    let up = peers.up();
-    located.stores().any(|owner| !up.is_up(owner)) || peers.has_incoming_hints()
+    let drift = inner.replica.max_clock_drift();
+    let is_silent =
+        |owner| owner != inner.me && Silence(&inner.peers).age_of_last_reply(owner).is_none_or(|age| age >= drift);
+    located.stores().any(is_silent) || inner.peers.has_incoming_hints()
 }
 
 impl Coordinator {

@@ -253,7 +253,7 @@ impl Coordinator {
             flush: write.durable > 0,
             stands_for: fallback_for,
         };
-        let may_lack_touch = fallback_for.is_some() || may_lack_touch(&self.inner.peers, &located);
+        let may_lack_touch = fallback_for.is_some() || may_lack_touch(&self.inner, &located);
         let local = LocalWrite { request, replaces, checks: WriteChecks { first_attempt, expiry, may_lack_touch } };
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
