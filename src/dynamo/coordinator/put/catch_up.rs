@@ -2,6 +2,8 @@
 //! fails. A retry, the restart of an expired key and a write that keeps or changes the current expiry do not, unless they
 //! are sloppy.
 
+use std::time::Duration;
+
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
@@ -48,17 +50,17 @@ pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write
     }
 }
 
-/// Returns whether this owner of a key with siblings may have missed the touch of a value that looks expired. A write
-/// removes values that expired `max_clock_drift` ago, so a more recent reply from an owner has followed its touch.
-pub(super) fn may_lack_touch(inner: &Inner, located: &ObjectRoute) -> bool {
+/// Returns the time for which this owner of a key with siblings may have missed the touches of other owners.
+pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
     if located.kind() != BucketKind::Siblings {
-        return false;
+        return Duration::ZERO;
+    }
+    if inner.peers.has_incoming_hints() {
+        return Duration::MAX;
     }
 
-    let drift = inner.replica.max_clock_drift();
-    let is_silent =
-        |owner| owner != inner.me && Silence(&inner.peers).age_of_last_reply(owner).is_none_or(|age| age >= drift);
-    located.stores().any(is_silent) || inner.peers.has_incoming_hints()
+    let silence = |owner| Silence(&inner.peers).age_of_last_reply(owner).unwrap_or(Duration::MAX);
+    located.stores().filter(|owner| *owner != inner.me).map(silence).max().unwrap_or_default()
 }
 
 impl Coordinator {

@@ -12,10 +12,11 @@ mod task;
 mod unseen;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use self::catch_up::{may_lack_touch, needs_lookup};
+use self::catch_up::{needs_lookup, time_behind};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::object_route::ObjectRoute;
@@ -253,8 +254,8 @@ impl Coordinator {
             flush: write.durable > 0,
             stands_for: fallback_for,
         };
-        let may_lack_touch = fallback_for.is_some() || may_lack_touch(&self.inner, &located);
-        let local = LocalWrite { request, replaces, checks: WriteChecks { first_attempt, expiry, may_lack_touch } };
+        let behind = if fallback_for.is_some() { Duration::MAX } else { time_behind(&self.inner, &located) };
+        let local = LocalWrite { request, replaces, checks: WriteChecks { first_attempt, expiry, behind } };
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         if fallback_for.is_some() {

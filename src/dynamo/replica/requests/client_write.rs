@@ -1,6 +1,7 @@
 //! Assigns a version to a client's write, as part of a [`Shard`]'s batch.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -55,8 +56,8 @@ pub(crate) struct WriteChecks {
     /// For a retry, the time since which the object must remember all requests.
     pub(crate) first_attempt: Option<FirstAttempt>,
     pub(crate) expiry: ExpiryChange,
-    /// Whether another replica may have extended a value that looks expired here.
-    pub(crate) may_lack_touch: bool,
+    /// The time for which this replica may have missed touches. A value that expired since then may be live elsewhere.
+    pub(crate) behind: Duration,
 }
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
@@ -154,7 +155,7 @@ impl Shard {
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
         above: Stamp,
-        WriteChecks { first_attempt, expiry, may_lack_touch }: WriteChecks,
+        WriteChecks { first_attempt, expiry, behind }: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
@@ -217,8 +218,8 @@ impl Shard {
         }
         // Expired values are invisible to readers, so do not keep them as siblings. That also replaces their touched
         // copies, so a replica that may lack one waits until it needs the room (I-TOUCH).
-        let can_shed = self.identity.is_clock_confirmed() && (!may_lack_touch || needs_room(local, request));
-        let shed = if can_shed { local.without_expired(wall, self.drift) } else { None };
+        let margin = if needs_room(local, request) { self.drift } else { self.drift.max(behind) };
+        let shed = if self.identity.is_clock_confirmed() { local.without_expired(wall, margin) } else { None };
         let base = shed.as_ref().unwrap_or(local);
         let mut write = write.clone();
         if write.request.is_some() {
