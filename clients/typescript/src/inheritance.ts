@@ -1,4 +1,4 @@
-// What a value keeps from the siblings from which it was computed: their expiry, metadata and content type.
+// Passes the expiry, metadata and content type of the siblings to the value that replaces them.
 //
 // The expiry is sent as a fixed time. Repeated updates therefore do not extend it, and a value that expires between the
 // read and the write stays expired.

@@ -12,7 +12,7 @@ use super::mint::add_dot;
 use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Write};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
-/// What a write does with the expiry of the key's current value.
+/// The effect of a write on the key's current expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 pub(crate) enum ExpiryChange {
     /// The new value has the write's expiry.

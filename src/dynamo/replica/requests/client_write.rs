@@ -50,7 +50,7 @@ pub(crate) struct LocalWrite {
     pub(crate) checks: WriteChecks,
 }
 
-/// What a write must look up in the stored object.
+/// The inputs with which a replica checks a write against the stored object.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteChecks {
     /// For a retry, the time since which the object must remember all requests.
