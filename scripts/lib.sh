@@ -500,6 +500,22 @@ build_optimised_quorate() {
   quorate=$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate
 }
 
+# Runs a program in clients/python/benches with the checkout's Python client, and passes it a binary. $1: the program. Then:
+# optionally `--quorate FILE`, and the program's own options.
+run_python_bench() {
+  local program=clients/python/benches/$1 venv=$TOOLS/clients/bench
+  shift
+  if [ "${1:-}" = --quorate ]; then quorate=$(realpath "${2:?--quorate needs a file}"); shift 2; else build_optimised_quorate; fi
+
+  if ! "$venv/bin/python" -c 'import httpx' 2>/dev/null; then
+    python3 -m venv --clear "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check "$(grep '^httpx==' clients/python/tests/requirements.txt)" >&2
+  fi
+
+  TMPDIR=${BENCH_DIR:-$CARGO_TARGET_DIR} PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=clients/python/src \
+    "$venv/bin/python" "$program" "$quorate" "$@"
+}
+
 # shellcheck disable=SC2034
 RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0'
 

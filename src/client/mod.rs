@@ -555,7 +555,7 @@ impl Client {
         }
         if lookup == AttemptLookup::Never {
             request.param("one_round_trip", "true");
-        } else if has_new_key && options.context.is_some() {
+        } else if (has_new_key || lookup == AttemptLookup::UnlessMerged) && options.context.is_some() {
             request.mark_first_attempt();
         }
         if requires_cache {

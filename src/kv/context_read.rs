@@ -88,7 +88,7 @@ pub(crate) fn readable(level: Level) -> Level {
 }
 
 /// Returns options for a read at `level` that a near cache passes on to the replicas.
-pub(super) fn uncached(level: Level, read: ReadOptions) -> ReadOptions {
+pub(crate) fn uncached(level: Level, read: ReadOptions) -> ReadOptions {
     let r = readable(level);
     ReadOptions { r, repair: is_single_replica(r).then_some(RepairMode::Async), ..read }
 }

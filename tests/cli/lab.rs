@@ -100,7 +100,7 @@ fn only_overlapping_quorums_prevent_stale_reads_under_faults() {
 fn latency_follows_from_the_delays() {
     let spec = "faults = [{ kind = 'slow', node = 3, at = '0s', for = '1s', by = '30ms' }]";
     let settings =
-        Lab::new(spec).settings("run spec.toml -r 1 --delay 10ms --flush 0s --duration 1s --rate 200 --probes 0");
+        Lab::new(spec).settings("run spec.toml -r 1 --raw-http --delay 10ms --flush 0s --duration 1s --rate 200 --probes 0");
     let medians: Vec<f64> = settings.iter().map(|setting| number(setting, "/write_ms/50").round()).collect();
     assert_eq!(medians, [0.0, 20.0, 80.0]);
 }
@@ -119,7 +119,7 @@ fn every_command_states_the_defaults_that_decided_its_result() {
 #[test]
 fn writes_wait_for_a_flush_and_the_advice_states_the_limits_of_the_simulator() {
     let lab = Lab::new("");
-    let run = "run -r 1 -w 1,2 --delay 10ms --duration 5s --rate 20 --keys 5 --probes 0";
+    let run = "run -r 1 -w 1,2 --raw-http --delay 10ms --duration 5s --rate 20 --keys 5 --probes 0";
     let medians = |flags: &str| -> Vec<f64> {
         lab.settings(&format!("{run} {flags}")).iter().map(|setting| number(setting, "/write_ms/50").round()).collect()
     };
@@ -299,7 +299,8 @@ fn an_invalid_spec_is_refused_with_its_line_and_the_fix() {
 fn advice_is_the_fastest_setting_within_the_limits() {
     let lab = Lab::new("");
     lab.settings("run -r 1,2 -w 1,2 --delay 10ms --duration 1s --keys 3 --probes 0");
-    assert!(stdout(&lab.expect(0, "advise --p99 1s")).contains("n=3 r=1 w=1"));
+    assert!(stdout(&lab.expect(0, "advise --p99 1s")).contains("n=3 r=1 w=2"));
+    assert!(stdout(&lab.expect(0, "advise --p99 1s --survive nothing")).contains("n=3 r=1 w=1"));
     // With constant delays, R = 1, W = 2 has no stale read either, but nothing guarantees that.
     assert!(stdout(&lab.expect(0, "advise --stale 0%")).contains("n=3 r=2 w=2"));
     let none = lab.expect(1, "advise lab-results/results.json --p99 10ms --stale 0.1%");

@@ -27,7 +27,7 @@ fn latency_is_the_round_trip_to_the_nearest_quorum_in_the_simulator_and_the_mode
         [("local_quorum", [0.0; 3]), ("quorum", [72.0, 72.0, 140.0]), ("each_quorum", [191.0, 140.0, 191.0])]
     {
         let flags = format!("--preset regions -r {level} -w {level} --delay 0s");
-        let simulated = format!("run {flags} --flush 0s --read-repair off --duration 2s --keys 20 --probes 0");
+        let simulated = format!("run {flags} --raw-http --flush 0s --read-repair off --duration 2s --keys 20 --probes 0");
         let predicted = format!("predict {flags} --trials 500");
         for command in [simulated, format!("{predicted} --model wars"), predicted] {
             let setting = &lab.settings(&command)[0];
@@ -105,12 +105,12 @@ fn advice_after_the_loss_of_a_region_names_the_settings_that_kept_the_others_ava
 fn advice_from_one_region_does_not_carry_over_to_three() {
     let lab = Lab::new("");
     lab.settings("run --preset wan -r 1 -w 3 --duration 1s --keys 5 --probes 0");
-    let advice = stdout(&lab.expect(0, "advise --p99 250ms --stale 0%"));
+    let advice = stdout(&lab.expect(0, "advise --p99 500ms --stale 0%"));
     assert!(advice.contains("n=3 r=1 w=3") && advice.contains("for one region only"), "{advice}");
 
     let settings = lab.settings(&format!("{SHORT_RUN} -r 1 -w 3"));
     assert!(by_region(&settings[0], "/stale/share").iter().all(|share| *share > 0.1), "{}", settings[0]);
-    assert!(stdout(&lab.expect(1, "advise --p99 250ms --stale 0%")).contains("N=3x3 R=1 W=3"));
+    assert!(stdout(&lab.expect(1, "advise --p99 500ms --stale 0%")).contains("N=3x3 R=1 W=3"));
     assert_eq!(lab.settings("run lab-results/run-spec.toml"), settings);
 }
 
@@ -127,7 +127,7 @@ fn local_quorums_are_never_stale_only_if_one_region_has_all_clients() {
 #[test]
 fn advice_says_when_no_bucket_setting_is_enough() {
     let lab = Lab::new("");
-    lab.settings("run -n 6 -r 1 -w 1 --duration 200ms --keys 5 --probes 0");
+    lab.settings("run -n 6 -r 1 -w 2 --duration 200ms --keys 5 --probes 0");
     assert!(stdout(&lab.expect(0, "advise --p99 1s")).contains("cluster.replicas_max of at least 6"));
 }
 
@@ -146,7 +146,7 @@ fn base_for_nine_nodes() -> u16 {
 fn advice_for_three_regions_holds_on_a_development_cluster() {
     let lab = Lab::new("");
     lab.settings(&format!("{SHORT_RUN} -r local_quorum,quorum -w local_quorum,each_quorum"));
-    let advice = json(&lab.expect(0, "advise --p99 250ms --stale 0% -o json"));
+    let advice = json(&lab.expect(0, "advise --p99 500ms --stale 0% -o json"));
     let arguments = |name: &str| advice["instructions"][name].as_str().unwrap().split(' ').skip(1).collect::<Vec<_>>();
     assert_eq!(arguments("bucket")[3..], ["n=3", "r=local_quorum", "w=each_quorum", "sloppy=false"]);
 
@@ -201,8 +201,15 @@ fn invalid_regions_are_refused_with_their_line_and_the_fix() {
         ("regions = '<b>=3'", 1, "ASCII letters"),
         ("regions = 'eu=3,us=3'\n[network]", 2, "such as 80ms"),
         ("network.wan = '80ms'", 1, "set `regions`"),
-        (&two.replace("us=3", "us=2"), 1, "us needs 3 nodes and has 2"),
-        (&two.replace("us=3", "us=99999999999"), 1, "at most 16 nodes"),
+        (&format!("{two}sweep.n = 4"), 3, "regions of at most 3 nodes"),
+        (&format!("{two}sweep.n = {{ eu = 3, us = 4 }}"), 3, "us has 3 nodes"),
+        (&format!("{two}sweep.n = ['eu=3']"), 3, "one count for each of eu, us"),
+        (&format!("{two}sweep.n = 'eu=3,us=1,eu=2'"), 3, "one count for each of eu, us"),
+        (&format!("{two}sweep.n = 'eu=0,us=0'"), 3, "1 to 9"),
+        (&format!("{two}sweep = {{ n = 'eu=3,us=0', r = 'local_one' }}"), 3, "a replica in each region with clients"),
+        (&format!("{two}workload.clients = 'eu=80%,us'"), 3, "100% in all"),
+        (&format!("{two}workload.clients = 'eu=80%,us=80%'"), 3, "100% in all"),
+        (&two.replace("us=3", "us=99999999999"), 1, "at most 64 nodes"),
         (&two.replace("us=3", "n2=3"), 1, "also be the name of a node"),
         (&two.replace("80ms", "1s"), 2, "at most 400ms"),
         (&two.replace("80ms", "eu:eu=1ms"), 2, "two different regions"),

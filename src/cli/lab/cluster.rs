@@ -11,16 +11,16 @@ use super::error::LabError;
 use super::measure::{Target, sleep_until};
 use super::network::{Network, PausableClock, ShapedTransport};
 use super::platform::Platform;
-use super::spec::{Fault, FaultKind, NodeIndex, Spec};
+use super::spec::{Fault, FaultKind, Kind, NodeIndex, Replicas, Spec};
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
 use crate::kv::Kv;
-use crate::kv::admin::NodeView as _;
+use crate::kv::admin::{BucketAdmin, NodeView as _};
 use crate::node::{ClusterConfig, Config, Node, NodeConfig};
 use crate::platform::env::Env;
 use crate::platform::storage::flush_delay::FlushDelay;
 use crate::platform::transport::Transport;
-use crate::protocol::types::Mono;
+use crate::protocol::types::{Bucket, Mono};
 
 /// Fewer partitions than in production, for a quick bootstrap.
 const PARTITIONS: u32 = 64;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct LabCluster<'a, P> {
     platform: P,
     spec: &'a Spec,
-    n: u8,
+    replicas: Replicas,
     env: Env,
     network: Arc<Network>,
     /// `None` while a node is not running.
@@ -40,24 +40,40 @@ pub(super) struct LabCluster<'a, P> {
 }
 
 impl<'a, P: Platform> LabCluster<'a, P> {
-    pub(super) fn new(platform: P, spec: &'a Spec, n: u8) -> Result<Self, LabError> {
+    pub(super) fn new(platform: P, spec: &'a Spec, replicas: Replicas) -> Result<Self, LabError> {
         let env = platform.env();
         let network = Arc::new(Network::new(spec, platform.addresses(spec.node_count())?, &env));
         let flush_delays = (0..spec.node_count()).map(|_| Arc::default()).collect();
-        Ok(Self { platform, spec, n, env, network, nodes: vec![RefCell::default(); spec.node_count()], flush_delays })
+        let nodes = vec![RefCell::default(); spec.node_count()];
+        Ok(Self { platform, spec, replicas, env, network, nodes, flush_delays })
     }
 
-    /// Starts every node and waits until the cluster is healthy.
-    pub(super) async fn start(&self) -> Result<(), LabError> {
+    /// Starts every node, creates the bucket and waits until the cluster is healthy.
+    pub(super) async fn start(&self, bucket: &Bucket) -> Result<(), LabError> {
         try_join_all((0..self.nodes.len()).map(|node| self.start_node(node))).await?;
+        self.wait_until_none(health_problem).await?;
+
+        // Any other bucket has the cluster's defaults.
+        if self.spec.workload.kind != Kind::Siblings || self.spec.reduced_counts(self.replicas).next().is_some() {
+            let first = self.nodes[0].borrow().clone().expect("every node has started");
+            let settings = self.spec.bucket_settings(self.replicas);
+            first.configure_bucket(bucket.clone(), settings).await.map_err(LabError::Configure)?;
+            self.wait_until_none(|node| bucket_problem(node, bucket).or_else(|| health_problem(node))).await?;
+        }
+
+        self.network.start_shaping();
+        Ok(())
+    }
+
+    /// Waits until no node has a problem.
+    async fn wait_until_none(&self, problem_of: impl Fn(&Node) -> Option<String>) -> Result<(), LabError> {
         let deadline = self.env.clock.now() + START_TIMEOUT;
-        while let Some(problem) = self.nodes.iter().find_map(|node| health_problem(node.borrow().as_ref()?)) {
+        while let Some(problem) = self.nodes.iter().find_map(|node| problem_of(node.borrow().as_ref()?)) {
             if self.env.clock.now() > deadline {
                 return Err(LabError::Unhealthy(problem));
             }
             self.env.clock.sleep(POLL_INTERVAL).await;
         }
-        self.network.start_shaping();
         Ok(())
     }
 
@@ -86,9 +102,10 @@ impl<'a, P: Platform> LabCluster<'a, P> {
 
     fn config(&self, node: usize) -> Config {
         let defaults = ClusterConfig::default();
-        let replicas_max = defaults.replicas_max.max(self.n);
+        let n = self.replicas.n();
+        let replicas_max = defaults.replicas_max.max(n);
         let mut config = Config {
-            cluster: ClusterConfig { name: "lab".into(), partitions: PARTITIONS, n: self.n, replicas_max, ..defaults },
+            cluster: ClusterConfig { name: "lab".into(), partitions: PARTITIONS, n, replicas_max, ..defaults },
             node: NodeConfig {
                 name: NodeIndex(node).to_string(),
                 peer_address: self.network.addresses[node].clone(),
@@ -165,6 +182,13 @@ impl<P: Platform> Target for LabCluster<'_, P> {
         disk_faults.sort_by_key(|fault| fault.at.0);
         let disks = join_all(disk_faults.into_iter().map(|fault| self.delay_flushes(fault, start)));
         try_join(crashes, disks.map(Ok)).await.map(drop)
+    }
+}
+
+fn bucket_problem(node: &Node, bucket: &Bucket) -> Option<String> {
+    match BucketAdmin::bucket(node, bucket) {
+        Ok(view) if view.configured && view.waits_for.is_empty() => None,
+        _ => Some(format!("{}: the bucket's settings are not in effect", node.config().node.name)),
     }
 }
 

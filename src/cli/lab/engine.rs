@@ -68,7 +68,7 @@ pub(crate) struct Endpoint {
     pub(crate) region: Option<RegionName>,
 }
 
-/// Measures a setting on an existing cluster. `bucket` must have the setting's N, and each client region an endpoint.
+/// Measures a setting on an existing cluster. `bucket` must have the setting's replicas, and each client region an endpoint.
 pub(crate) async fn run_on_endpoints(
     spec: &Spec,
     setting: QuorumSetting,
@@ -79,10 +79,13 @@ pub(crate) async fn run_on_endpoints(
     let endpoints_in = |region: Option<&RegionName>| {
         (0..endpoints.len()).filter(|index| endpoints[*index].region.as_ref() == region).collect()
     };
-    let clients = Clients::new(match spec.regions {
-        Some(_) => spec.client_regions().map(|region| endpoints_in(Some(&region.name))).collect(),
-        None => vec![endpoints_in(None)],
-    });
+    let clients = Clients::new(
+        spec,
+        match spec.regions {
+            Some(_) => spec.client_regions().map(|region| endpoints_in(Some(&region.name))).collect(),
+            None => vec![endpoints_in(None)],
+        },
+    );
     let plan = Plan { clients, bucket, key_prefix: format!("{setting}/"), ..plan(Engine::Endpoint, spec, setting) };
     let target = Endpoints { nodes: endpoints, env: precise_env() };
     stop.run_until_cancelled(Box::pin(measure(&target, &plan))).await.ok_or(LabError::Interrupted)?
@@ -93,9 +96,9 @@ async fn run_cluster(
     plan: &Plan<'_>,
     stop: &CancellationToken,
 ) -> Result<Measurement, LabError> {
-    let cluster = LabCluster::new(platform, plan.spec, plan.setting.n)?;
+    let cluster = LabCluster::new(platform, plan.spec, plan.setting.replicas)?;
     let run = Box::pin(async {
-        cluster.start().await?;
+        cluster.start(&plan.bucket).await?;
         measure(&cluster, plan).await
     });
     let measured = stop.run_until_cancelled(run).await;
@@ -127,7 +130,7 @@ fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
     let simulated = engine == Engine::Sim;
     let window_ms = match spec.probes.window {
         Some(window) => to_ms(window.0),
-        None if engine == Engine::Endpoint && setting.regions > 1 => to_ms(MAX_ROUND_TRIP / 2),
+        None if engine == Engine::Endpoint && setting.replicas.regions() > 1 => to_ms(MAX_ROUND_TRIP / 2),
         None if engine == Engine::Endpoint => ENDPOINT_WINDOW_MS,
         None => propagation_window_ms(spec),
     };
@@ -135,8 +138,8 @@ fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
     let real_probe_rate = f64::from(spec.workload.rate) / (PROBE_READS.len() + 1) as f64;
     let real_probes = FEW_PROBES.min((real_probe_rate * spec.workload.duration.0.as_secs_f64()).ceil() as usize);
     let simulated_probes = match (setting.r, setting.w) {
-        _ if setting.overlap() == Overlap::AllRegions => FEW_PROBES,
-        _ if setting.regions > 1 => REGIONAL_PROBES,
+        _ if setting.overlap(&spec.homes()) == Overlap::AllRegions => FEW_PROBES,
+        _ if setting.replicas.regions() > 1 => REGIONAL_PROBES,
         // This curve has the most variance, and the cheapest reads.
         (QuorumLevel::Count(1), QuorumLevel::Count(1)) => 2 * MANY_PROBES,
         _ => MANY_PROBES,

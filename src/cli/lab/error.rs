@@ -14,6 +14,8 @@ pub(crate) enum LabError {
     Start(#[from] StartError),
     #[error("the cluster did not become healthy: {0}")]
     Unhealthy(String),
+    #[error("cannot create the bucket: {0}")]
+    Configure(kv::Error),
     #[error("cannot preload the keys: {0}")]
     Preload(kv::Error),
     #[error("the simulation panicked: {0}")]

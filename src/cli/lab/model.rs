@@ -6,12 +6,15 @@
 //!
 //! With regions, a trial also draws the regions of the writer and the reader, and each delay includes the distance.
 
+use std::ops::Range;
+
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
-use super::spec::{Delay, Guarantees, Need, QuorumLevel, QuorumSetting, RegionName, Spec};
+use super::spec::{Delay, Guarantees, QuorumLevel, QuorumSetting, RegionName, Spec};
 use super::stats::{Latency, Sorted, to_ms};
+use crate::protocol::quorum::overlap::Need;
 
 /// Enough trials for a standard error of at most 0.1 percentage points.
 pub(crate) const DEFAULT_TRIALS: u32 = 250_000;
@@ -30,6 +33,8 @@ pub(crate) enum Model {
 #[derive(Debug, Serialize)]
 pub(crate) struct Prediction {
     pub(crate) n: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) n_by_region: Option<Vec<u8>>,
     pub(crate) r: QuorumLevel,
     pub(crate) w: QuorumLevel,
     #[serde(flatten)]
@@ -88,7 +93,8 @@ pub(crate) fn predict(model: Model, spec: &Spec, setting: QuorumSetting, trials:
         Some(RegionPrediction { region: region.name.clone(), estimate })
     });
     Prediction {
-        n: setting.n,
+        n: setting.replicas.n(),
+        n_by_region: setting.replicas.if_uneven(),
         r: setting.r,
         w: setting.w,
         overall: Estimate::new(&trials, |_| true, times_ms).expect("there is a trial"),
@@ -120,11 +126,12 @@ struct RoundTrip {
     returns: f64,
 }
 
-/// A source of trials. Replicas are numbered region by region, with `n` in each.
+/// A source of trials. Replicas are numbered region by region.
 struct Sampler<'a> {
     spec: &'a Spec,
     setting: QuorumSetting,
-    n: usize,
+    /// The replicas in each region.
+    replicas: Vec<Range<usize>>,
     /// The number of nodes in each region.
     nodes: Vec<usize>,
     /// The regions with clients.
@@ -136,33 +143,32 @@ struct Sampler<'a> {
 
 impl<'a> Sampler<'a> {
     fn new(spec: &'a Spec, setting: QuorumSetting) -> Self {
-        let mut sampler = Self {
+        let nodes = spec.region_sizes();
+        let first_nodes: Vec<usize> = consecutive(&nodes).into_iter().map(|nodes| nodes.start).collect();
+        let distances_from =
+            |one: &usize| first_nodes.iter().map(|other| to_ms(spec.round_trip(*one, *other) / 2)).collect();
+
+        Self {
             spec,
             setting,
-            n: setting.n.into(),
-            nodes: vec![spec.node_count()],
-            homes: vec![0],
-            distances: vec![vec![0.0]],
+            replicas: consecutive(&setting.replicas.counts()),
+            nodes,
+            homes: spec.homes(),
+            distances: first_nodes.iter().map(distances_from).collect(),
             rng: StdRng::seed_from_u64(spec.seed),
-        };
-        if let Some(topology) = &spec.regions {
-            let regions = topology.regions();
-            let first_nodes = || regions.iter().map(|region| region.nodes.start);
-            let distances_from = |one| first_nodes().map(|other| to_ms(spec.round_trip(one, other) / 2)).collect();
-            sampler.nodes = regions.iter().map(|region| region.nodes.len()).collect();
-            sampler.homes =
-                (0..regions.len()).filter(|home| spec.workload.has_clients_in(&regions[*home].name)).collect();
-            sampler.distances = first_nodes().map(distances_from).collect();
         }
-        sampler
+    }
+
+    fn region_of(&self, replica: usize) -> usize {
+        self.replicas.partition_point(|region| region.end <= replica)
     }
 
     fn wars_trial(&mut self) -> Trial {
         let homes = self.draw_homes();
-        let replicas = 0..self.setting.replicas();
+        let replicas = 0..self.setting.replicas.total();
         let writes: Vec<_> = replicas.clone().map(|replica| self.write_trip(homes.writer, replica)).collect();
         let reads: Vec<_> = replicas.map(|replica| self.trip(homes.reader, replica)).collect();
-        let used = self.first_replies(self.setting.read_need(), homes.reader, &reads);
+        let used = self.first_replies(self.setting.r, homes.reader, &reads);
         let used: Vec<_> = used.into_iter().map(|replica| (replica, reads[replica])).collect();
         self.evaluate(homes, &writes, &used)
     }
@@ -172,13 +178,15 @@ impl<'a> Sampler<'a> {
         let (writer, write_hop) = self.coordinator(homes.writer);
         let (reader, read_hop) = self.coordinator(homes.reader);
         let local = RoundTrip::default();
-        let writes: Vec<_> = (0..self.setting.replicas())
-            .map(|replica| if replica == writer { local } else { self.write_trip(homes.writer, replica) })
+        let writes: Vec<_> = (0..self.setting.replicas.total())
+            .map(|replica| if replica == writer { local } else { self.write_trip(self.region_of(writer), replica) })
             .collect();
         let reads: Vec<_> = self
-            .quorum(self.setting.read_need(), homes.reader, self.nearest_first(reader))
+            .quorum(self.setting.r, homes.reader, self.nearest_first(reader))
             .into_iter()
-            .map(|replica| (replica, if replica == reader { local } else { self.trip(homes.reader, replica) }))
+            .map(|replica| {
+                (replica, if replica == reader { local } else { self.trip(self.region_of(reader), replica) })
+            })
             .collect();
         let trial = self.evaluate(homes, &writes, &reads);
         Trial {
@@ -193,46 +201,48 @@ impl<'a> Sampler<'a> {
     fn evaluate(&self, homes: Homes, writes: &[RoundTrip], reads: &[(usize, RoundTrip)]) -> Trial {
         let lags = reads.iter().map(|(replica, read)| writes[*replica].arrives - read.arrives);
         let lag = lags.fold(f64::INFINITY, f64::min);
-        let acks = self.first_replies(self.setting.write_need(), homes.writer, writes);
+        let acks = self.first_replies(self.setting.w, homes.writer, writes);
         let write = acks.into_iter().map(|replica| writes[replica].returns).fold(0.0, f64::max);
         let read = reads.iter().map(|(_, read)| read.returns).fold(0.0, f64::max);
         Trial { homes, write, read, fresh_after: lag - write }
     }
 
-    /// Returns the replicas whose replies are the first to meet a need, given a trip to every replica.
-    fn first_replies(&self, need: Need, home: usize, trips: &[RoundTrip]) -> Vec<usize> {
+    /// Returns the replicas whose replies are the first to meet a level, given a trip to every replica.
+    fn first_replies(&self, level: QuorumLevel, home: usize, trips: &[RoundTrip]) -> Vec<usize> {
         let mut replicas: Vec<usize> = (0..trips.len()).collect();
         replicas.sort_by(|a, b| trips[*a].returns.total_cmp(&trips[*b].returns));
-        self.quorum(need, home, replicas)
+        self.quorum(level, home, replicas)
     }
 
     /// Orders the replicas by their distance from one of them, which comes first.
     fn nearest_first(&self, from: usize) -> Vec<usize> {
-        let home = from / self.n;
-        let key = |replica: usize| (replica / self.n != home, self.distances[home][replica / self.n]);
-        // Equally near replicas are taken in turn, starting at the coordinator's position in its region.
-        let in_turn = (0..self.n).flat_map(|step| (0..self.nodes.len()).map(move |region| (region, step)));
-        let mut replicas: Vec<usize> = in_turn.map(|(region, step)| region * self.n + (from + step) % self.n).collect();
+        let home = self.region_of(from);
+        let position = from - self.replicas[home].start;
+        let key = |replica: usize| {
+            let region = self.region_of(replica);
+            let Range { start, end } = self.replicas[region];
+            // Equally near replicas are taken in turn, starting at the coordinator's position in its region.
+            let turn = (replica - start + (end - start) - position % (end - start)) % (end - start);
+            (region != home, self.distances[home][region], turn)
+        };
+
+        let mut replicas: Vec<usize> = (0..self.setting.replicas.total()).collect();
         replicas.sort_by(|a, b| key(*a).partial_cmp(&key(*b)).expect("distances are numbers"));
         replicas
     }
 
-    /// Keeps the first replicas that count towards the need of a client in region `home`.
-    fn quorum(&self, need: Need, home: usize, mut replicas: Vec<usize>) -> Vec<usize> {
-        match need {
-            Need::Anywhere(count) => replicas.truncate(count),
-            Need::Local(count) => {
-                replicas.retain(|replica| replica / self.n == home);
-                replicas.truncate(count);
-            }
-            Need::InEachRegion(count) => {
-                let mut seen = vec![0; self.nodes.len()];
-                replicas.retain(|replica| {
-                    seen[replica / self.n] += 1;
-                    seen[replica / self.n] <= count
-                });
-            }
-        }
+    /// Keeps the first replicas that count towards the level of a client in region `home`.
+    fn quorum(&self, level: QuorumLevel, home: usize, mut replicas: Vec<usize>) -> Vec<usize> {
+        let Need { mut each, total } = self.setting.replicas.need(level.level(), home);
+        let mut anywhere = total - each.iter().sum::<usize>();
+
+        replicas.retain(|replica| {
+            let in_region = &mut each[self.region_of(*replica)];
+            let missing = if *in_region > 0 { in_region } else { &mut anywhere };
+            let counts = *missing > 0;
+            *missing = missing.saturating_sub(1);
+            counts
+        });
         replicas
     }
 
@@ -247,10 +257,14 @@ impl<'a> Sampler<'a> {
     /// Picks the replica that coordinates a request sent to a random node of a region, and the hop to it, if any.
     fn coordinator(&mut self, home: usize) -> (usize, RoundTrip) {
         let node = self.rng.random_range(0..self.nodes[home]);
-        if node < self.n {
-            return (home * self.n + node, RoundTrip::default());
+        if node < self.replicas[home].len() {
+            return (self.replicas[home].start + node, RoundTrip::default());
         }
-        let owner = home * self.n + self.rng.random_range(0..self.n);
+
+        let with_replicas = (0..self.nodes.len()).filter(|region| !self.replicas[*region].is_empty());
+        let distance = |region: &usize| if *region == home { -1.0 } else { self.distances[home][*region] };
+        let nearest = with_replicas.min_by(|a, b| distance(a).total_cmp(&distance(b))).expect("a key has a replica");
+        let owner = self.rng.random_range(self.replicas[nearest].clone());
         (owner, self.trip(home, owner))
     }
 
@@ -263,8 +277,18 @@ impl<'a> Sampler<'a> {
     }
 
     fn draw_trip(&mut self, request_delay: &Delay, home: usize, replica: usize) -> RoundTrip {
-        let distance = self.distances[home][replica / self.n];
+        let distance = self.distances[home][self.region_of(replica)];
         let arrives = distance + request_delay.sample(&mut self.rng);
         RoundTrip { arrives, returns: arrives + distance + self.spec.network.delay.sample(&mut self.rng) }
     }
+}
+
+/// Returns adjacent ranges of the given lengths, starting at zero.
+fn consecutive(lengths: &[usize]) -> Vec<Range<usize>> {
+    let mut end = 0;
+    let next = |length: &usize| {
+        end += length;
+        end - length..end
+    };
+    lengths.iter().map(next).collect()
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{Overlap, QuorumSetting, RegionName, Spec, Time};
-use super::stats::{Latency, Proportion, rounded};
+use super::spec::{Overlap, QuorumSetting, RegionName, Spec, Survival, Switch, Time};
+use super::stats::{Latency, Mean, Proportion, rounded};
 
 /// The kind of nodes that an experiment runs on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
@@ -34,19 +34,45 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// Sorts the measurements and marks the best trade-offs.
-    pub(crate) fn new(engine: Engine, spec: Spec, mut settings: Vec<Measurement>) -> Self {
-        settings.sort_by_key(|measurement| measurement.setting);
-        let comparable = || settings.iter().filter(|measured| measured.cost().is_some());
+    pub(crate) fn new(engine: Engine, spec: Spec, settings: Vec<Measurement>) -> Self {
+        let complete = settings.len() == spec.settings().len();
+        let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
+        let quorate_version = env!("CARGO_PKG_VERSION").into();
+        Self { quorate_version, engine, complete, simulated_flush, spec, settings }.ranked()
+    }
+
+    /// Parses the `results.json` of any release.
+    pub(crate) fn from_json(text: &str) -> Result<Self, serde_json::Error> {
+        let mut results: Self = serde_json::from_str(text)?;
+        let regions = results.spec.region_sizes().len();
+        if results.settings.iter().any(|measured| measured.setting.replicas.regions() != regions) {
+            return Err(serde::de::Error::custom("a setting has other regions than the spec"));
+        }
+
+        // Releases before 0.8.0 sent raw HTTP and recorded no mean.
+        if serde_json::from_str::<serde_json::Value>(text)?.pointer("/spec/workload/raw_http").is_none() {
+            results.spec.workload.raw_http = Switch(true);
+            results.settings.iter_mut().for_each(|measured| measured.mean_ms = measured.mean_of_medians());
+        }
+        Ok(results.ranked())
+    }
+
+    /// Sorts the measurements, adds what follows from their settings, and marks the best trade-offs.
+    fn ranked(mut self) -> Self {
+        self.settings.sort_by_key(|measured| measured.setting);
+        for measured in &mut self.settings {
+            measured.survives = Survival::of(&self.spec, measured.setting);
+            measured.quorums_overlap = measured.setting.overlap(&self.spec.homes()) == Overlap::AllRegions;
+        }
+
+        let comparable = || self.settings.iter().filter(|measured| measured.cost().is_some());
         let any_differ =
             comparable().any(|one| comparable().any(|other| one.is_faster_than(other) || one.is_fresher_than(other)));
         let is_best =
             |own: &Measurement| any_differ && own.cost().is_some() && !comparable().any(|other| other.beats(own));
-        let best: Vec<bool> = settings.iter().map(is_best).collect();
-        settings.iter_mut().zip(best).for_each(|(measured, best)| measured.best = best);
-        let complete = settings.len() == spec.settings().len();
-        let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
-        Self { quorate_version: env!("CARGO_PKG_VERSION").into(), engine, complete, simulated_flush, spec, settings }
+        let best: Vec<bool> = self.settings.iter().map(is_best).collect();
+        self.settings.iter_mut().zip(best).for_each(|(measured, best)| measured.best = best);
+        self
     }
 
     /// States the cluster, network, workload and faults that the results depend on, including defaults.
@@ -66,6 +92,11 @@ impl Results {
             "{} requests per second for {}, {} reads, {} keys, {}, timeout {}. Seed {seed}.",
             load.rate, load.duration, load.reads, load.keys, load.distribution, load.timeout
         ));
+        if !load.clients.is_empty() {
+            let clients: Vec<_> = load.clients.iter().map(ToString::to_string).collect();
+            sentences.push(format!("Clients in {}.", clients.join(", ")));
+        }
+        sentences.push(load.describe_writes());
         for fault in faults {
             let by = fault.by.map(|by| format!(" by {by}")).unwrap_or_default();
             sentences.push(format!("Fault: {} at {} for {}{by}.", fault.label(), fault.at, fault.duration));
@@ -105,6 +136,13 @@ pub(crate) struct Measurement {
     pub(crate) setting: QuorumSetting,
     /// Whether no other setting [beats](Self::beats) this one. False for all if no two settings differ measurably.
     pub(crate) best: bool,
+    #[serde(skip_deserializing)]
+    pub(crate) survives: Survival,
+    /// Whether every read quorum of the workload's clients shares a replica with every write quorum.
+    #[serde(skip)]
+    pub(super) quorums_overlap: bool,
+    /// Mean latency of a request in the workload's mix, or `None` if all reads or all writes failed.
+    pub(crate) mean_ms: Option<Mean>,
     /// Latency of successful requests, or `None` if there were none.
     pub(crate) read_ms: Option<Latency>,
     pub(crate) write_ms: Option<Latency>,
@@ -143,20 +181,12 @@ impl Measurement {
 
     /// Returns whether the quorums rule out stale reads for these clients, and none occurred.
     pub(crate) fn is_never_stale(&self) -> bool {
-        let overlaps = match self.setting.overlap() {
-            Overlap::AllRegions => true,
-            Overlap::OwnRegion => self.by_region.len() == 1,
-            Overlap::None => false,
-        };
-        overlaps && !self.setting.sloppy && self.stale.count == 0
+        self.quorums_overlap && !self.setting.sloppy && self.stale.count == 0
     }
 
-    /// Returns whether the confidence interval of the p99 lies wholly below that of `other`.
+    /// Returns whether the confidence interval of the mean latency lies wholly below that of `other`.
     pub(crate) fn is_faster_than(&self, other: &Self) -> bool {
-        let bound = |measured: &Self, end: usize| {
-            let latencies = measured.read_ms.iter().chain(&measured.write_ms);
-            latencies.map(|latency| latency.p99_ci95[end]).reduce(f64::max).unwrap_or(f64::INFINITY)
-        };
+        let bound = |measured: &Self, end: usize| measured.mean_ms.map_or(f64::INFINITY, |mean| mean.ci95[end]);
         bound(self, 1) < bound(other, 0)
     }
 
@@ -172,9 +202,18 @@ impl Measurement {
             && !(other.is_faster_than(self) || other.is_fresher_than(self))
     }
 
-    /// Returns the two quantities that are traded off: p99 latency and the share of stale reads.
+    /// Returns the two quantities that are traded off: mean latency and the share of stale reads.
     pub(super) fn cost(&self) -> Option<(f64, f64)> {
-        self.overall().p99_ms().zip(self.stale.share)
+        Some((self.mean_ms?.value, self.stale.share?))
+    }
+
+    /// Estimates the mean latency from the medians of reads and writes.
+    fn mean_of_medians(&self) -> Option<Mean> {
+        let stratum = |sent: Proportion, latency: Option<Latency>| {
+            (sent.samples as usize, Vec::from_iter(latency.map(|latency| latency.p50)))
+        };
+        let Availability { reads, writes, .. } = self.availability;
+        Mean::stratified(&[stratum(reads, self.read_ms), stratum(writes, self.write_ms)])
     }
 
     pub(super) fn max_versions_behind(&self) -> usize {
@@ -200,13 +239,6 @@ pub(crate) struct ClientResults {
     pub(crate) write_ms: Option<Latency>,
     pub(crate) stale: Proportion,
     pub(crate) availability: Availability,
-}
-
-impl ClientResults {
-    /// Returns the higher of the read and write p99.
-    pub(crate) fn p99_ms(&self) -> Option<f64> {
-        self.read_ms.iter().chain(&self.write_ms).map(|latency| latency.p99).reduce(f64::max)
-    }
 }
 
 /// The results of the clients in one region.

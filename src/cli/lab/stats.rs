@@ -1,4 +1,4 @@
-//! Proportions and percentiles, with 95 % confidence intervals.
+//! Proportions, means and percentiles, with 95 % confidence intervals.
 
 use std::time::Duration;
 
@@ -50,6 +50,38 @@ impl FromIterator<bool> for Proportion {
         let margin = Z * (hits * (all - hits) / all + Z * Z / 4.0).sqrt();
         let ci95 = [-margin, margin].map(|offset| rounded((hits + Z * Z / 2.0 + offset) / (all + Z * Z)).abs());
         Self { count, samples, share: Some(rounded(hits / all)), ci95 }
+    }
+}
+
+/// A mean with its confidence interval.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Mean {
+    pub(crate) value: f64,
+    pub(crate) ci95: [f64; 2],
+}
+
+impl Mean {
+    /// Estimates the mean of a population from the size of each of its parts, and samples of that part. Returns `None`
+    /// if a part that is not empty has no samples.
+    pub(super) fn stratified(strata: &[(usize, Vec<f64>)]) -> Option<Self> {
+        let population = strata.iter().map(|(size, _)| *size).sum::<usize>() as f64;
+        if population == 0.0 || strata.iter().any(|(size, samples)| *size > 0 && samples.is_empty()) {
+            return None;
+        }
+
+        let mut value = 0.0;
+        let mut variance = 0.0;
+        for (size, samples) in strata.iter().filter(|(size, _)| *size > 0) {
+            let weight = *size as f64 / population;
+            let count = samples.len() as f64;
+            let mean = samples.iter().sum::<f64>() / count;
+            let squares: f64 = samples.iter().map(|sample| (sample - mean).powi(2)).sum();
+            value += weight * mean;
+            variance += weight * weight * squares / (count - 1.0).max(1.0) / count;
+        }
+
+        let margin = Z * variance.sqrt();
+        Some(Self { value: rounded(value), ci95: [value - margin, value + margin].map(rounded) })
     }
 }
 
@@ -108,6 +140,13 @@ mod tests {
             let [low, high] = (0..samples).map(|index| index < count).collect::<Proportion>().ci95;
             assert!((low - expected[0]).abs() < 1e-4 && (high - expected[1]).abs() < 1e-4, "{low} {high}");
         }
+    }
+
+    #[test]
+    fn a_mean_weighs_each_part_by_its_size_and_not_by_its_samples() {
+        let mean = Mean::stratified(&[(90, vec![1.0; 90]), (10, vec![30.0, 50.0])]).unwrap();
+        assert_eq!((mean.value, mean.ci95), (4.9, [2.94, 6.86]));
+        assert!(Mean::stratified(&[(90, vec![1.0]), (10, vec![])]).is_none());
     }
 
     #[test]

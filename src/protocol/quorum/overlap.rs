@@ -3,18 +3,19 @@
 use super::Level;
 
 /// The replicas that a request needs: a number in each region, and one over all.
-struct Need {
-    each: Vec<usize>,
-    total: usize,
+pub(crate) struct Need {
+    pub(crate) each: Vec<usize>,
+    pub(crate) total: usize,
 }
 
 impl Need {
-    fn new(level: Level, replicas: &[usize], home: usize) -> Self {
+    /// Takes the replica count of each region, and the index of the request's region.
+    pub(crate) fn new(level: Level, replicas: &[usize], home: usize) -> Self {
         let all: usize = replicas.iter().sum();
         let in_region = |(region, count): (usize, &usize)| match level {
             Level::LocalOne if region == home => 1,
             Level::LocalQuorum if region == home => count / 2 + 1,
-            Level::EachQuorum => count / 2 + 1,
+            Level::EachQuorum if *count > 0 => count / 2 + 1,
             _ => 0,
         };
         let each: Vec<_> = replicas.iter().enumerate().map(in_region).collect();
@@ -27,9 +28,15 @@ impl Need {
         };
         Self { each, total }
     }
+
+    /// Returns whether these numbers of replicas, one for each region, are enough.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_met_by(&self, replicas: &[usize]) -> bool {
+        self.each.iter().zip(replicas).all(|(needed, count)| needed <= count) && self.total <= replicas.iter().sum()
+    }
 }
 
-/// Takes the replica counts of the regions that have any, and for each request its level and the index of its region.
+/// Takes the replica count of each region, and for each request its level and the index of its region.
 pub(crate) fn overlaps(replicas: &[usize], r: Level, reader: usize, w: Level, writer: usize) -> bool {
     let read = Need::new(r, replicas, reader);
     let write = Need::new(w, replicas, writer);

@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 45] = [
+const NO_SUCCESS_CASE: [(&str, &str); 46] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("touch", "would change the ETags of later cases; see clients/contract"),
@@ -42,6 +42,7 @@ const NO_SUCCESS_CASE: [(&str, &str); 45] = [
     ("demo", "takes half a minute; see tests/cli/server.rs"),
     ("lab run", "writes files; see tests/cli/lab.rs"),
     ("lab advise", "needs the files of a run; see tests/cli/lab.rs"),
+    ("lab tune", "writes files; see tests/cli/lab_tune.rs"),
     ("hot", "ranks the last minute's requests; see tests/cluster/usage/statistics.rs"),
     ("top", "interactive; see tests/cli/terminal/top.rs"),
     ("salvage", "needs a stopped node; see tests/cluster/upkeep/damage.rs"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cli::lab::engine::Endpoint;
-use crate::cli::lab::spec::{RegionName, Spec, Topology, TopologyError};
+use crate::cli::lab::spec::{ClientRegion, RegionName, Spec, Topology, TopologyError};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Exit, Failure};
@@ -16,6 +16,8 @@ use crate::protocol::types::Bucket;
 #[derive(Default)]
 pub(super) struct ClusterRegions {
     topology: Option<Topology>,
+    /// The size of a cluster of one region, if it is small enough to limit N.
+    nodes: Option<u8>,
     /// The region of each endpoint, if there are several regions.
     of_endpoints: Vec<RegionName>,
 }
@@ -25,7 +27,10 @@ impl ClusterRegions {
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
         let Owners { owners, fallbacks, .. } = default_owners(&client(&connection, |_| {})?).await?;
         if owners.iter().all(|owner| owner.region == owners[0].region) {
-            return Ok(Self::default());
+            // A key has at most N fallbacks, so only a shorter list reveals the cluster's size.
+            let size = u8::try_from(owners.len() + fallbacks.len()).ok();
+            let nodes = if fallbacks.len() < owners.len() { size } else { None };
+            return Ok(Self { nodes, ..Self::default() });
         }
         let mut topology = Topology::default();
         let mut add = |name: &str, nodes: usize| {
@@ -44,7 +49,7 @@ impl ClusterRegions {
         for owner in &owners {
             add(&owner.region, owners.iter().chain(&fallbacks).filter(|node| node.region == owner.region).count())?;
         }
-        Ok(Self { topology: Some(topology), of_endpoints })
+        Ok(Self { topology: Some(topology), nodes: None, of_endpoints })
     }
 
     /// Replaces the spec's regions with the cluster's. By default, the regions with an endpoint have the clients.
@@ -52,10 +57,12 @@ impl ClusterRegions {
         spec.is_existing_cluster = true;
         spec.regions.clone_from(&self.topology);
         spec.network.wan = None;
+        spec.nodes = self.nodes;
+
         let Some(topology) = &self.topology else { return };
-        spec.nodes = None;
         if spec.workload.clients.is_empty() {
-            spec.workload.clients = topology.names().filter(|name| self.of_endpoints.contains(name)).cloned().collect();
+            let names = topology.names().filter(|name| self.of_endpoints.contains(name));
+            spec.workload.clients = names.map(|name| ClientRegion { name: name.clone(), share: None }).collect();
         }
     }
 
@@ -78,7 +85,7 @@ pub(super) async fn default_owners(client: &Client) -> Result<Owners, Failure> {
     owners(client, &Bucket::new("lab-unconfigured").expect("the name is valid")).await
 }
 
-/// Returns a client for each endpoint. They do not retry, and send no idempotency keys, which would add reads.
+/// Returns a client for each endpoint. They do not retry, and add no idempotency key, which is the workload's choice.
 fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Client>, Failure> {
     let connect = |endpoint: &String| {
         let single = ConnectionArgs { endpoints: vec![endpoint.clone()], ..connection.clone() };
@@ -90,7 +97,7 @@ fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Client>, Failure> {
     connection.endpoints.iter().map(connect).collect()
 }
 
-fn unsupported(error: TopologyError) -> Failure {
+pub(super) fn unsupported(error: TopologyError) -> Failure {
     let text = format!("cannot measure this cluster's regions: {error}");
     Failure::new(Exit::Usage, text, "simulate it with --regions and --wan, or measure it with `quorate staleness`")
 }

@@ -4,9 +4,22 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 
-use crate::cli::lab::spec::{QuorumSetting, ReadRepair, Spec, list_names};
+use crate::cli::lab::spec::{QuorumSetting, ReadRepair, RegionName, Replicas, Spec, Topology, list_names};
 use crate::cli::support::output::OutputStyle;
 use crate::protocol::ring::DEFAULT_REPLICAS_MAX;
+use crate::protocol::types::Bucket;
+
+/// The bucket of a running cluster that the advice is for.
+pub(super) struct ExistingBucket {
+    pub(super) name: Bucket,
+    pub(super) replicas: Replicas,
+    /// The cluster's only region, if the bucket's settings give it a count of its own.
+    pub(super) only_region: Option<RegionName>,
+    /// `None` if the lab cannot measure it.
+    pub(super) setting: Option<QuorumSetting>,
+    /// The inputs that were read from the cluster, for the JSON output.
+    pub(super) inputs: serde_json::Value,
+}
 
 /// The steps that reproduce a measured setting.
 #[derive(Serialize)]
@@ -20,8 +33,10 @@ pub(super) struct Instructions {
 }
 
 impl Instructions {
-    pub(super) fn new(spec: &Spec, setting: QuorumSetting) -> Self {
-        let QuorumSetting { n, r, w, sloppy, read_repair, .. } = setting;
+    pub(super) fn new(spec: &Spec, setting: QuorumSetting, bucket: Option<&ExistingBucket>) -> Self {
+        let QuorumSetting { replicas, r, w, sloppy, read_repair } = setting;
+        let n = replicas.n();
+
         let mut conditions = Vec::new();
         if read_repair != ReadRepair::Auto {
             conditions
@@ -34,36 +49,67 @@ impl Instructions {
                  is {DEFAULT_REPLICAS_MAX}."
             ));
         }
-        conditions.push(placement(spec, setting));
-        let dev = spec.regions.as_ref().zip(spec.network.wan.as_ref()).filter(|_| fits_default_cluster);
-        Self {
-            bucket: format!("quorate bucket set BUCKET n={n} r={r} w={w} sloppy={sloppy}"),
-            conditions,
-            dev: dev.map(|(regions, wan)| format!("quorate dev --regions={regions} --wan={wan}")),
+
+        let (name, placement) = match bucket {
+            Some(bucket) => (bucket.name.as_str(), changed_replicas(spec, replicas, bucket)),
+            None => ("BUCKET", new_bucket(spec, replicas)),
+        };
+        let mut dev = None;
+        if bucket.is_none() {
+            conditions.push(describe_regions(spec, setting));
+            if fits_default_cluster && let (Some(regions), Some(wan)) = (&spec.regions, &spec.network.wan) {
+                let fits = regions.nodes() <= Topology::MAX_NODES;
+                dev = fits.then(|| format!("quorate dev --regions={regions} --wan={wan}"));
+            }
+        } else if !placement.is_empty() {
+            conditions.push("Changing the replicas moves data.".to_owned());
         }
+
+        Self { bucket: format!("quorate bucket set {name}{placement} r={r} w={w} sloppy={sloppy}"), conditions, dev }
     }
 }
 
-/// Describes the regions in which the setting means what was measured.
-fn placement(spec: &Spec, setting: QuorumSetting) -> String {
-    let n = setting.n;
-    match spec.regions.as_ref().filter(|_| setting.regions > 1) {
-        Some(topology) => format!(
-            "This stores {} replicas: {n} in each of {}. It holds for these regions only, with clients in {} that use \
-             their own region's nodes.",
-            setting.replicas(),
-            list_names(topology.names()),
-            list_names(spec.client_regions().map(|region| &region.name)),
-        ),
-        None => format!(
-            "This holds for one region only, and these results support no setting for several. Each region stores n \
-             replicas, so in three regions r={} and w={} would count among {}. To measure regions, start from \
-             `quorate lab run --preset regions`.",
-            setting.r,
-            setting.w,
-            3 * usize::from(n),
-        ),
+/// Returns the settings that give a new bucket its kind and replicas, each after a space.
+fn new_bucket(spec: &Spec, replicas: Replicas) -> String {
+    let kind = spec.workload.kind.bucket_setting().map(|(name, value)| format!(" {name}={value}"));
+    format!("{} n={}{}", kind.unwrap_or_default(), replicas.n(), region_counts(spec.reduced_counts(replicas)))
+}
+
+/// Returns the settings that change a bucket's replicas, if they differ. They name every region, as the bucket may.
+fn changed_replicas(spec: &Spec, replicas: Replicas, bucket: &ExistingBucket) -> String {
+    if bucket.replicas == replicas {
+        return String::new();
     }
+
+    match &bucket.only_region {
+        Some(region) => format!(" regions.{region}={}", replicas.n()),
+        None if replicas.regions() == 1 => format!(" n={}", replicas.n()),
+        None => region_counts(spec.named_counts(replicas)),
+    }
+}
+
+fn region_counts<'a>(counts: impl Iterator<Item = (&'a RegionName, usize)>) -> String {
+    counts.map(|(region, count)| format!(" regions.{region}={count}")).collect::<Vec<_>>().concat()
+}
+
+/// Describes the regions in which the setting means what was measured.
+fn describe_regions(spec: &Spec, QuorumSetting { replicas, r, w, .. }: QuorumSetting) -> String {
+    if replicas.regions() == 1 {
+        return format!(
+            "This holds for one region only, and these results support no setting for several. Each region stores n \
+             replicas, so in three regions r={r} and w={w} would count among {}. To compare regions, give --regions.",
+            3 * replicas.total(),
+        );
+    }
+
+    let counts: Vec<_> = spec.named_counts(replicas).map(|(region, count)| format!("{count} in {region}")).collect();
+    format!(
+        "This stores {} replicas: {}. It holds for these regions only, with clients in {} that use their own region's \
+         nodes.",
+        replicas.total(),
+        counts.join(", "),
+        list_names(spec.client_regions().map(|region| &region.name)),
+    )
 }
 
 impl Display for Instructions {

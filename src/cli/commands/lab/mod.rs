@@ -1,12 +1,20 @@
 //! `quorate lab`: measures, predicts and recommends quorum settings. The experiments are in [`crate::cli::lab`].
 
+mod advice;
 mod advise;
 mod cluster_regions;
+mod cluster_reports;
+mod inputs;
 mod instructions;
 mod predict;
+mod question;
+mod requirements;
 mod run;
 mod runner;
 mod spec_args;
+mod traffic;
+mod tune;
+mod workload_args;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
@@ -19,8 +27,9 @@ const DEFAULT_OUT: &str = "lab-results";
 
 pub(super) const LAB: &str = "\
 Examples:
+  quorate lab advise --regions eu=3,us=2 --wan 40ms --reads 90% --stale 0.1%
+  quorate lab tune orders --stale 0.1%         choose for a running cluster
   quorate lab run --preset teaching            measure every R and W for N = 3
-  quorate lab run --preset regions             compare the levels in three regions
   quorate lab advise --p99 50ms --stale 0.1%   choose among the measured settings
   quorate lab predict --preset ssd             estimate without running nodes";
 
@@ -38,23 +47,28 @@ enum LabCommand {
     /// Predict freshness and latency from link delays, with a Monte Carlo model.
     #[command(after_help = predict::HELP)]
     Predict(Box<predict::PredictArgs>),
-    /// Choose the fastest measured setting that meets your limits.
+    /// Choose the fastest setting that meets your requirements, for a cluster that you describe or have measured.
     #[command(after_help = advise::HELP)]
-    Advise(advise::AdviseArgs),
+    Advise(Box<advise::AdviseArgs>),
+    /// Choose a setting for a bucket of a running cluster, from what its nodes report.
+    #[command(after_help = tune::HELP)]
+    Tune(Box<tune::TuneArgs>),
 }
 
 pub(super) async fn lab(args: LabArgs) -> Result<(), Failure> {
     match args.command {
         LabCommand::Run(args) => Box::pin(run::run(&args)).await,
         LabCommand::Predict(args) => predict::predict(&args),
-        LabCommand::Advise(args) => advise::advise(&args),
+        LabCommand::Advise(args) => Box::pin(advise::advise(*args)).await,
+        LabCommand::Tune(args) => Box::pin(tune::tune(*args)).await,
     }
 }
 
 /// The text below a table of settings. The report explains every column.
 const LEGEND: &str = "\
-* best trade-off of p99 and staleness; differences within the 95% CI are ties
-STALE: share of the successful READS that missed an acknowledged write
+* best trade-off of MEAN and STALE; differences within the 95% CI are ties
+MEAN: latency of a request, for this mix of reads and writes
+STALE: share of the successful reads that missed an acknowledged write
 AVAILABLE: share of all requests that succeeded
 ";
 

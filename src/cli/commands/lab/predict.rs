@@ -60,7 +60,7 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
     let mut settings = spec.settings();
     // The models have only strict quorums.
     settings.iter_mut().for_each(|setting| setting.sloppy = false);
-    settings.dedup_by_key(|setting| (setting.n, setting.r, setting.w));
+    settings.dedup_by_key(|setting| (setting.replicas, setting.r, setting.w));
     if u64::from(args.trials) * settings.len() as u64 > LONG_PREDICTION {
         warn_if_unoptimised("so this prediction will be slow");
     }
@@ -98,7 +98,7 @@ fn render(settings: &[QuorumSetting], predictions: &[Prediction], times_ms: &[f6
     let mut rows = Vec::new();
     for (setting, predicted) in settings.iter().zip(predictions) {
         let row = |clients: Option<&str>, estimate: &Estimate| {
-            let mut cells = vec![setting.n_label(), setting.r.to_string(), setting.w.to_string()];
+            let mut cells = vec![setting.replicas.to_string(), setting.r.to_string(), setting.w.to_string()];
             cells.extend(clients.map(str::to_owned));
             cells.extend(estimate.p_consistent.iter().map(|(_, share)| percent(*share)));
             cells.extend([estimate.t_visibility_ms, estimate.read_ms.p99_9, estimate.write_ms.p99_9].map(time));

@@ -1,20 +1,22 @@
 //! Runs all settings of an experiment, shows progress, and stops cleanly on a signal.
 
 use std::io::IsTerminal;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_regions::default_owners;
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::lab::engine::{Endpoint, run_on_endpoints, run_real, simulate};
+use crate::cli::lab::engine::{Endpoint, run_on_endpoints, run_real, simulate, simulated_requests};
 use crate::cli::lab::error::LabError;
-use crate::cli::lab::results::{Engine, Measurement};
+use crate::cli::lab::report;
+use crate::cli::lab::results::{Engine, Measurement, Results};
 use crate::cli::lab::spec::{QuorumSetting, Spec};
 use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::build_profile::warn_if_unoptimised;
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
@@ -29,14 +31,51 @@ const MAX_SIMULATIONS: usize = 8;
 const LAYOUT_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the finished measurements, and the failure or signal that prevented the rest. Only an existing
-/// cluster has `endpoints`.
-pub(super) async fn measure_all(
-    spec: &Spec,
-    engine: Engine,
-    connection: &ConnectionArgs,
-    endpoints: &[Endpoint],
-) -> (Vec<Measurement>, Result<(), Failure>) {
+/// The number of requests that an unoptimised simulator serves in about two CPU minutes.
+const LONG_SIMULATION: f64 = 120_000.0;
+
+/// The nodes to measure.
+pub(super) enum Nodes<'a> {
+    Simulated,
+    Real,
+    Existing(&'a ConnectionArgs, Vec<Endpoint>),
+}
+
+/// Measures every setting, and writes the results to `out`. Returns those that have finished, and the failure or signal
+/// that prevented the rest.
+pub(super) async fn measure_and_save(spec: Spec, nodes: &Nodes<'_>, out: &Path) -> (Results, Result<(), Failure>) {
+    let engine = match nodes {
+        Nodes::Simulated => Engine::Sim,
+        Nodes::Real => Engine::Real,
+        Nodes::Existing(..) => Engine::Endpoint,
+    };
+    let unwritable = |error| {
+        let text = format!("cannot write the results to {}: {error}", out.display());
+        Failure::new(Exit::Failed, text, "choose another directory with --out")
+    };
+    if let Err(error) = report::prepare(out) {
+        return (Results::new(engine, spec, Vec::new()), Err(unwritable(error)));
+    }
+
+    // The simulator keeps virtual time, so its results do not depend on the build.
+    if engine != Engine::Sim {
+        warn_if_unoptimised("which raises the measured latencies");
+    } else if simulated_requests(&spec) > LONG_SIMULATION {
+        warn_if_unoptimised("so this run will take minutes");
+    }
+
+    let (measurements, ended) = measure_all(&spec, nodes).await;
+    let results = Results::new(engine, spec, measurements);
+    if !results.settings.is_empty() {
+        if let Err(error) = report::write(&results, out) {
+            return (results, Err(unwritable(error)));
+        }
+        note(&format!("report: {}", out.join(report::PAGE_FILE).display()));
+    }
+    (results, ended)
+}
+
+async fn measure_all(spec: &Spec, nodes: &Nodes<'_>) -> (Vec<Measurement>, Result<(), Failure>) {
     let env = Env::real();
     let stop = CancellationToken::new();
     let settings = spec.settings();
@@ -51,10 +90,10 @@ pub(super) async fn measure_all(
     });
     let progress = progress_bar(settings.len());
     let mut runner = Runner { spec, settings: &settings, env, stop: &stop, progress, finished: Vec::new() };
-    let ended = match engine {
-        Engine::Sim => runner.simulated().await,
-        Engine::Real => runner.real().await,
-        Engine::Endpoint => runner.existing(connection, endpoints).await,
+    let ended = match nodes {
+        Nodes::Simulated => runner.simulated().await,
+        Nodes::Real => runner.real().await,
+        Nodes::Existing(connection, endpoints) => runner.existing(connection, endpoints).await,
     };
     runner.progress.finish_and_clear();
     stop.cancel();
@@ -100,9 +139,9 @@ impl Runner<'_> {
         if nodes.len() == 1 {
             self.note("note: a node reads its own writes, so one endpoint hides stale reads; list every node");
         }
-        for settings in self.settings.chunk_by(|a, b| a.n == b.n) {
-            let n = settings[0].n;
-            let (bucket, _) = scratch_bucket::create(&manager, "lab", &json!({ "n": n })).await?;
+        for settings in self.settings.chunk_by(|a, b| a.replicas == b.replicas) {
+            let bucket_settings = self.spec.bucket_settings(settings[0].replicas);
+            let (bucket, _) = scratch_bucket::create(&manager, "lab", &bucket_settings).await?;
             let measure = async {
                 self.wait_for_layout(&manager, &bucket).await?;
                 check_replicas(&manager, &bucket, settings[0]).await?;
@@ -119,23 +158,19 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Refuses an N above the cluster's size. Also refuses a non-default N while a member is down, because the layout
-    /// change would stay pending until it returns.
+    /// Refuses a non-default N while a member is down, because the layout change would stay pending until it returns.
     async fn check_members(&self, client: &Client) -> Result<(), Failure> {
         let owners = default_owners(client).await?;
-        let n = owners.owners.len().div_ceil(self.spec.region_count().into());
-        let largest = self.spec.sweep.largest_n();
-        let members = n + owners.fallbacks.len();
-        // A key has at most N fallbacks, so only a shorter list reveals the cluster's size. A spec with regions has
-        // been checked against their sizes.
-        if self.spec.regions.is_none() && owners.fallbacks.len() < n && usize::from(largest) > members {
-            let text = format!("cannot measure N = {largest} on a cluster of {members} nodes");
-            return Err(Failure::new(Exit::Usage, text, format!("use -n {members} or lower")));
+        let replicas = owners.owners.len();
+        let needs_transfer = self.settings.iter().any(|setting| setting.replicas.total() != replicas);
+
+        match down_nodes(&owners).next() {
+            Some(down) if needs_transfer => {
+                let text = format!("cannot create a bucket with other than {replicas} replicas while {down} is down");
+                Err(Failure::new(Exit::Failed, text, format!("start {down}, or give -n the cluster's default")))
+            }
+            _ => Ok(()),
         }
-        let needs_transfer = self.settings.iter().any(|setting| usize::from(setting.n) != n);
-        let Some(down) = down_nodes(&owners).next().filter(|_| needs_transfer) else { return Ok(()) };
-        let text = format!("cannot create a bucket with an N other than {n} while {down} is down");
-        Err(Failure::new(Exit::Failed, text, format!("start {down}, or use -n {n}")))
     }
 
     /// Waits until the live members finish a bucket's layout change, which enlarges quorums and blocks other changes.
@@ -178,10 +213,10 @@ impl Runner<'_> {
 
 async fn check_replicas(client: &Client, bucket: &Bucket, setting: QuorumSetting) -> Result<(), Failure> {
     let replicas = owners(client, bucket).await?.owners.len();
-    if replicas == setting.replicas() {
+    if replicas == setting.replicas.total() {
         return Ok(());
     }
-    let n = setting.n_label();
+    let n = setting.replicas;
     let text = format!("cannot measure N = {n}, because this cluster stores {replicas} replicas of such a bucket");
     Err(Failure::new(Exit::Usage, text, "choose another N, or measure with `quorate staleness`"))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use crate::cli::lab::spec::{Delay, RegionName, RoundTrips, Spec, SpecError, Topology, line_of};
+use crate::cli::lab::spec::{ClientRegion, Delay, ReplicaChoice, RoundTrips, Spec, SpecError, Topology, line_of};
 use crate::cli::support::output::{Exit, Failure};
 use crate::cli::support::text_file;
 use crate::protocol::quorum::Level;
@@ -40,6 +40,10 @@ impl Preset {
             Self::Ymmr => include_str!("presets/ymmr.toml"),
         }
     }
+
+    pub(super) fn spec(self) -> Spec {
+        Spec::from_toml(self.toml()).expect("a preset is valid")
+    }
 }
 
 /// The arguments that `run` and `predict` share.
@@ -51,9 +55,40 @@ pub(super) struct SpecArgs {
     /// A built-in spec.
     #[arg(long, value_name = "NAME", ignore_case = true)]
     pub(super) preset: Option<Preset>,
-    /// Replication factors to compare, per region. Default: 3.
-    #[arg(short, value_name = "N,...", value_delimiter = ',')]
-    n: Option<Vec<u8>>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// The flags that give the nodes of a cluster.
+#[derive(Args, Debug)]
+pub(super) struct ClusterArgs {
+    /// Cluster size. Default: the largest N, at least 3, plus 2 with sloppy quorums.
+    #[arg(long, value_name = "COUNT")]
+    nodes: Option<u8>,
+    /// Regions and their numbers of nodes, such as eu=3,us=2.
+    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes")]
+    regions: Option<Topology>,
+}
+
+impl ClusterArgs {
+    pub(super) fn apply(&self, spec: &mut Spec) {
+        set(&mut spec.nodes, self.nodes.map(Some));
+        if self.regions.is_some() {
+            spec.nodes = None;
+        }
+        set(&mut spec.regions, self.regions.clone().map(Some));
+    }
+}
+
+/// The other flags that both a measurement and a prediction use.
+#[derive(Args, Debug, Default)]
+pub(super) struct CommonArgs {
+    /// Replicas to compare: numbers for each region, where a smaller region stores one on each node, or a count per
+    /// region such as eu=3,us=1. May be repeated. Default: 3.
+    #[arg(short, value_name = "N,...", value_parser = ReplicaChoice::parse_list)]
+    n: Vec<ReplicaChoices>,
     /// Read levels to compare: numbers, local_one, local_quorum, quorum, each_quorum or all. Default: 1 to N, or
     /// the first four names with --regions.
     #[arg(short, value_name = "R,...", value_delimiter = ',')]
@@ -61,29 +96,42 @@ pub(super) struct SpecArgs {
     /// Write levels to compare, with the same default.
     #[arg(short, value_name = "W,...", value_delimiter = ',')]
     w: Option<Vec<Level>>,
-    /// Cluster size. Default: the largest N, at least 3, plus 2 with sloppy quorums.
-    #[arg(long, value_name = "COUNT")]
-    nodes: Option<u8>,
-    /// Regions and their numbers of nodes, such as eu=3,us=3.
-    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes")]
-    regions: Option<Topology>,
     /// Round trips between regions, in addition to --delay and up to 400ms: 80ms for all pairs, or a list such as
     /// eu:us=72ms,eu:ap=191ms,us:ap=140ms.
     #[arg(long, value_name = "[A:B=]TIME,...")]
-    wan: Option<RoundTrips>,
-    /// The regions that send requests, in equal shares. Default: all.
+    pub(super) wan: Option<RoundTrips>,
+    /// The regions that send requests, such as eu,us or eu=80%,us=20%. Default: all, in equal shares.
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
-    clients: Option<Vec<RegionName>>,
+    pub(super) clients: Option<Vec<ClientRegion>>,
     /// One-way delay between nodes: 2ms, 'uniform(1ms, 3ms)', 'lognormal(2ms, 0.5)' or 'pareto(1ms, 3)'. Default:
     /// 'exp(5ms)'.
     #[arg(long)]
-    delay: Option<Delay>,
+    pub(super) delay: Option<Delay>,
     /// Delay of the messages that replicate a write. Default: the same as --delay.
     #[arg(long, value_name = "DELAY")]
     write_delay: Option<Delay>,
     /// Seed of all random choices. Default: 1.
     #[arg(long)]
     seed: Option<u64>,
+}
+
+/// The values of one `-n`. As an alias, clap takes it for a single value.
+type ReplicaChoices = Vec<ReplicaChoice>;
+
+impl CommonArgs {
+    pub(super) fn apply(&self, spec: &mut Spec) {
+        if !self.n.is_empty() {
+            spec.sweep.n = self.n.concat();
+        }
+        set(&mut spec.sweep.r, self.r.clone());
+        set(&mut spec.sweep.w, self.w.clone());
+
+        set(&mut spec.network.wan, self.wan.clone().map(Some));
+        set(&mut spec.network.delay, self.delay.clone());
+        set(&mut spec.network.write_delay, self.write_delay.clone().map(Some));
+        set(&mut spec.workload.clients, self.clients.clone());
+        set(&mut spec.seed, self.seed);
+    }
 }
 
 impl SpecArgs {
@@ -95,32 +143,27 @@ impl SpecArgs {
         };
         let mut spec = Spec::from_toml(&text).map_err(|error| self.invalid(&error, error.line))?;
         let without_flags = spec.check();
-        set(&mut spec.sweep.n, self.n.clone());
-        set(&mut spec.sweep.r, self.r.clone());
-        set(&mut spec.sweep.w, self.w.clone());
-        set(&mut spec.nodes, self.nodes.map(Some));
-        if self.regions.is_some() {
-            spec.nodes = None;
-        }
-        set(&mut spec.regions, self.regions.clone().map(Some));
-        set(&mut spec.network.wan, self.wan.clone().map(Some));
-        set(&mut spec.workload.clients, self.clients.clone());
-        set(&mut spec.network.delay, self.delay.clone());
-        set(&mut spec.network.write_delay, self.write_delay.clone().map(Some));
-        set(&mut spec.seed, self.seed);
+
+        self.cluster.apply(&mut spec);
+        self.common.apply(&mut spec);
         adjust(&mut spec);
+
         spec.check().map_err(|error| {
             let caused_by_file = without_flags.is_err_and(|original| original.key == error.key);
-            self.invalid(&error, line_of(&text, &error.key).filter(|_| caused_by_file))
+            self.invalid(&error, if caused_by_file { line_of(&text, &error.key) } else { None })
         })?;
         Ok(spec)
     }
 
     fn invalid(&self, error: &SpecError, line: Option<usize>) -> Failure {
         let location = self.file.as_ref().zip(line).map(|(path, line)| format!("{}:{line}: ", path.display()));
-        let text = format!("{}{error}", location.unwrap_or_default()).replace(char::is_control, " ");
-        Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
+        invalid_spec(&location.unwrap_or_default(), error)
     }
+}
+
+pub(super) fn invalid_spec(location: &str, error: &SpecError) -> Failure {
+    let text = format!("{location}{error}").replace(char::is_control, " ");
+    Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
 }
 
 fn read_spec(path: &Path) -> Result<String, Failure> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::driver::{Driver, Target};
-use super::history::KeyHistory;
+use crate::cli::lab::spec::Kind;
 use crate::kv::{ErrorCode, ReadAnswer, ReadOptions, RepairMode};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Mono;
@@ -43,7 +43,7 @@ async fn poll_key(driver: &Driver<'_, impl Target>, key: usize, moment: Mono) ->
         let response = driver.get(key, key, &options).await;
         let elapsed = driver.now().since(moment);
         match response {
-            Ok(answer) if has_converged(&mut driver.keys[key].borrow_mut(), &answer, moment) => return Some(elapsed),
+            Ok(answer) if has_converged(driver, key, &answer, moment) => return Some(elapsed),
             // The lab did not stop this replica, so it cannot expect it to return.
             Err(error) if error.code == ErrorCode::QuorumUnavailable && driver.plan.spec.faults.is_empty() => {
                 return None;
@@ -54,8 +54,14 @@ async fn poll_key(driver: &Driver<'_, impl Target>, key: usize, moment: Mono) ->
     }
 }
 
-fn has_converged(history: &mut KeyHistory, answer: &ReadAnswer, moment: Mono) -> bool {
+fn has_converged(driver: &Driver<'_, impl Target>, key: usize, answer: &ReadAnswer, moment: Mono) -> bool {
+    let Some(replicas) = answer.explain.as_ref().map(|explain| &explain.replicas) else { return false };
+    if driver.plan.spec.workload.kind == Kind::Counter {
+        // A dot does not tell which increments a replica has, so they must all have the same.
+        return replicas.windows(2).all(|pair| pair[0].dots == pair[1].dots);
+    }
+
+    let mut history = driver.keys[key].borrow_mut();
     history.identify(&answer.siblings);
-    let is_current = |dots: &[String]| history.versions_behind(&history.versions_of(dots), moment) == 0;
-    answer.explain.as_ref().is_some_and(|explain| explain.replicas.iter().all(|replica| is_current(&replica.dots)))
+    replicas.iter().all(|replica| history.versions_behind(&history.versions_of(&replica.dots), moment) == 0)
 }

@@ -7,9 +7,12 @@ use std::time::Duration;
 use super::clients::Clients;
 use super::history::KeyHistory;
 use crate::cli::lab::error::LabError;
-use crate::cli::lab::spec::{QuorumSetting, Spec};
-use crate::kv::{Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions};
+use crate::cli::lab::spec::{Kind, QuorumSetting, Spec};
+use crate::kv::{
+    Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest,
+};
 use crate::platform::env::Env;
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId};
 
 /// Maximum number of requests in flight. Later ones wait, and the wait counts as latency.
@@ -60,7 +63,8 @@ pub(super) struct Driver<'a, T> {
 
 impl<'a, T: Target> Driver<'a, T> {
     pub(super) fn new(target: &'a T, plan: &'a Plan<'a>) -> Self {
-        Self { target, plan, keys: (0..plan.spec.workload.keys).map(|_| RefCell::default()).collect() }
+        let workload = &plan.spec.workload;
+        Self { target, plan, keys: (0..workload.keys).map(|_| RefCell::new(KeyHistory::new(workload.kind))).collect() }
     }
 
     pub(super) fn now(&self) -> Mono {
@@ -91,6 +95,7 @@ impl<'a, T: Target> Driver<'a, T> {
         self.send(client, async |kv| kv.get(self.object(key), options.clone()).await).await
     }
 
+    /// Stores a value, or increments a counter.
     pub(super) async fn put(
         &self,
         client: usize,
@@ -98,10 +103,20 @@ impl<'a, T: Target> Driver<'a, T> {
         value: &Value,
         options: &WriteOptions,
     ) -> Result<WriteAnswer, Error> {
-        self.send(client, async |kv| kv.put(self.object(key), value.clone(), options.clone()).await).await
+        let mut request = match self.plan.spec.workload.kind {
+            Kind::Counter => WriteRequest::increment(self.object(key), 1),
+            _ => WriteRequest::put(self.object(key), value.clone()),
+        };
+        request.options = options.clone();
+        if options.idempotency_key.is_some() && options.context.is_some() {
+            // The clients mark such a write as a first attempt.
+            request.lookup = AttemptLookup::UnlessMerged;
+        }
+
+        self.send(client, async |kv| kv.submit(request.clone()).await).await
     }
 
-    fn object(&self, key: usize) -> ObjectId {
+    pub(super) fn object(&self, key: usize) -> ObjectId {
         let key = Key::new(format!("{}{key}", self.plan.key_prefix)).expect("the key is short");
         ObjectId::new(self.plan.bucket.clone(), key)
     }
@@ -110,7 +125,11 @@ impl<'a, T: Target> Driver<'a, T> {
         self.plan.spec.workload.timeout.0
     }
 
-    async fn send<A>(&self, client: usize, request: impl AsyncFn(Arc<dyn Kv>) -> Result<A, Error>) -> Result<A, Error> {
+    pub(super) async fn send<A>(
+        &self,
+        client: usize,
+        request: impl AsyncFn(Arc<dyn Kv>) -> Result<A, Error>,
+    ) -> Result<A, Error> {
         self.sleep_until(self.now() + self.plan.client_delay).await;
         let response = self.target.env().timeout(self.timeout() + GRACE, self.fail_over(client, request)).await;
         self.sleep_until(self.now() + self.plan.client_delay).await;

@@ -9,6 +9,7 @@ mod history;
 mod probes;
 mod summary;
 mod workload;
+mod write;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join3};
@@ -24,7 +25,7 @@ use super::spec::MAX_ROUND_TRIP;
 pub(super) async fn measure(target: &impl Target, plan: &Plan<'_>) -> Result<Measurement, LabError> {
     let driver = Driver::new(target, plan);
     workload::preload(&driver).await.map_err(LabError::Preload)?;
-    if plan.setting.regions > 1 {
+    if plan.setting.replicas.regions() > 1 {
         // Otherwise the first reads would miss preloaded keys that are still on their way to another region.
         driver.sleep_until(driver.now() + MAX_ROUND_TRIP).await;
     }

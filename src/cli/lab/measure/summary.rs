@@ -10,8 +10,8 @@ use super::workload::{ReadQuality, Sample};
 use crate::cli::lab::results::{
     Availability, ClientResults, FaultMeasurement, FreshnessPoint, Measurement, RegionMeasurement, TimelinePoint,
 };
-use crate::cli::lab::spec::{Region, Spec};
-use crate::cli::lab::stats::{Latency, Proportion, Sorted, to_ms};
+use crate::cli::lab::spec::{Region, Spec, Survival};
+use crate::cli::lab::stats::{Latency, Mean, Proportion, Sorted, to_ms};
 
 const TIMELINE_POINTS: u32 = 40;
 /// Time from a region's first success after an outage in which its nodes may still be connecting to the other regions.
@@ -40,6 +40,9 @@ pub(super) fn summarize(
     Measurement {
         setting: plan.setting,
         best: false,
+        survives: Survival::default(),
+        quorums_overlap: false,
+        mean_ms: all.mean(),
         read_ms: latency(all.reads()),
         write_ms: latency(all.writes()),
         stale: all.stale(),
@@ -80,6 +83,12 @@ impl Samples<'_> {
 
     fn stale(&self) -> Proportion {
         self.qualities().map(|read| read.versions_behind > 0).collect()
+    }
+
+    /// Returns the mean latency for the mix of reads and writes that was sent, however many of each succeeded.
+    fn mean(&self) -> Option<Mean> {
+        let stratum = |samples: Vec<&Sample>| (samples.len(), latencies(samples.into_iter()).collect());
+        Mean::stratified(&[stratum(self.reads().collect()), stratum(self.writes().collect())])
     }
 
     fn availability(&self) -> Availability {
@@ -145,7 +154,11 @@ fn succeeded<'a>(samples: impl Iterator<Item = &'a Sample>) -> Proportion {
 }
 
 fn latency<'a>(samples: impl Iterator<Item = &'a Sample>) -> Option<Latency> {
-    Some(Sorted::new(samples.filter(|sample| sample.outcome.is_ok()).map(|sample| to_ms(sample.latency)))?.latency())
+    Some(Sorted::new(latencies(samples))?.latency())
+}
+
+fn latencies<'a>(samples: impl Iterator<Item = &'a Sample>) -> impl Iterator<Item = f64> {
+    samples.filter(|sample| sample.outcome.is_ok()).map(|sample| to_ms(sample.latency))
 }
 
 fn histogram<T: Ord>(values: impl Iterator<Item = T>) -> BTreeMap<T, u64> {

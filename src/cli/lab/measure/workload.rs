@@ -10,11 +10,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::Exp1;
 
-use super::driver::{Driver, MAX_IN_FLIGHT, Target};
-use super::history::{WriteState, encode_value};
+use super::driver::{Driver, MAX_IN_FLIGHT, Plan, Target};
+use super::write::write;
 use crate::cli::lab::load::RequestMix;
-use crate::cli::lab::spec::Spec;
-use crate::kv::{Error, ErrorCode, WriteOptions};
+use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Mono;
 
 const PRELOAD_CONCURRENCY: usize = 16;
@@ -79,11 +78,11 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
             outcome: outcome.map_err(|error| error.code),
         }
     };
-    let requests = stream::iter(schedule(driver.plan.spec, driver.plan.clients.count()));
+    let requests = stream::iter(schedule(driver.plan));
     requests.then(when_due).map(send).buffer_unordered(MAX_IN_FLIGHT).collect().await
 }
 
-fn schedule(spec: &Spec, clients: usize) -> impl Iterator<Item = Request> {
+fn schedule(Plan { spec, clients, .. }: &Plan<'_>) -> impl Iterator<Item = Request> {
     let workload = &spec.workload;
     let mut rng = StdRng::seed_from_u64(spec.seed);
     let mut due = Duration::ZERO;
@@ -93,7 +92,7 @@ fn schedule(spec: &Spec, clients: usize) -> impl Iterator<Item = Request> {
         (due < workload.duration.0).then(|| Request {
             due,
             is_read: mix.draw_is_read(&mut rng),
-            client: rng.random_range(0..clients),
+            client: clients.draw(&mut rng),
             key: mix.draw_key(&mut rng) as usize,
         })
     })
@@ -105,18 +104,4 @@ async fn read(driver: &Driver<'_, impl Target>, client: usize, key: usize) -> Re
     let mut history = driver.keys[key].borrow_mut();
     let siblings = history.observe(answer.context, &answer.siblings);
     Ok(ReadQuality { versions_behind: history.versions_behind(&siblings, started), siblings: siblings.len() })
-}
-
-async fn write(driver: &Driver<'_, impl Target>, client: usize, key: usize) -> Result<(), Error> {
-    let (version, context) = driver.keys[key].borrow_mut().begin_write();
-    let value = encode_value(version, driver.plan.spec.workload.value_size.0);
-    let options = WriteOptions { context, return_body: true, ..driver.write_options() };
-    let response = driver.put(client, key, &value, &options).await;
-    let mut history = driver.keys[key].borrow_mut();
-    let answer = response.inspect_err(|_| history.end_write(version, WriteState::Failed))?;
-    history.end_write(version, WriteState::Acknowledged(driver.now()));
-    if let Some((context, siblings)) = answer.context.zip(answer.siblings) {
-        history.observe(context, &siblings);
-    }
-    Ok(())
 }

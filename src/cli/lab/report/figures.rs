@@ -13,8 +13,9 @@ pub(super) fn tradeoff(results: &Results) -> Chart {
     let series = |measured: &Measurement| {
         let [read, write] =
             [measured.read_ms, measured.write_ms].map(|latency| time(latency.map(|latency| latency.p99)));
-        let tooltip =
-            format!("{}: read p99 {read}, write p99 {write}, stale {}", measured.setting, estimate(measured.stale));
+        let mean = time(measured.mean_ms.map(|mean| mean.value));
+        let stale = estimate(measured.stale);
+        let tooltip = format!("{}: read p99 {read}, write p99 {write}, mean {mean}, stale {stale}", measured.setting);
         Series {
             points: Vec::from_iter(measured.cost().map(|at| Point {
                 at,
@@ -33,7 +34,7 @@ pub(super) fn tradeoff(results: &Results) -> Chart {
     Chart {
         frontier,
         has_lines: false,
-        x_label: "p99 latency of reads or writes, whichever is higher (ms)",
+        x_label: "Mean latency of a request, reads and writes together (ms)",
         y_label: "Stale reads",
         x_max: largest_x(&series) * 1.15,
         y_range: 0.0..y_values(&series).fold(0.001, f64::max),
@@ -49,9 +50,9 @@ fn label(results: &Results, Measurement { setting, best, .. }: &Measurement) -> 
     if is_crowded && !(*best && labelled.any(|other| other.setting == *setting)) {
         return None;
     }
-    let shares_n = results.settings.iter().all(|other| other.setting.n == setting.n);
+    let shares_n = results.settings.iter().all(|other| other.setting.replicas == setting.replicas);
     let name = setting.to_string();
-    Some(if shares_n { name.replace(&format!("N={} ", setting.n_label()), "") } else { name })
+    Some(if shares_n { name.replace(&format!("N={} ", setting.replicas), "") } else { name })
 }
 
 /// Charts measured and predicted freshness after a write.

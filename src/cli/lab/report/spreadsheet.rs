@@ -21,7 +21,7 @@ pub(super) fn render(results: &Results) -> io::Result<Vec<u8>> {
 fn row(results: &Results, measured: &Measurement) -> Row {
     let mut row = Row::default();
     let availability = &measured.availability;
-    row.value("n", measured.setting.n);
+    row.value("n", measured.setting.replicas.n());
     row.value("r", measured.setting.r);
     row.value("w", measured.setting.w);
     row.value("sloppy", measured.setting.sloppy);
@@ -51,7 +51,7 @@ fn row(results: &Results, measured: &Measurement) -> Row {
     row.user_text("experiment", &results.spec.name);
     row.value("seed", results.spec.seed);
     if !measured.by_region.is_empty() {
-        row.value("replicas", measured.setting.replicas());
+        row.value("replicas", measured.setting.replicas.total());
     }
     for (number, region) in (1..).zip(&measured.by_region) {
         row.user_text(&format!("region{number}"), region.region.as_str());
@@ -61,6 +61,17 @@ fn row(results: &Results, measured: &Measurement) -> Row {
         for (number, region) in (1..).zip(&fault.by_region) {
             row.client_results(&format!("fault{fault_number}_region{number}"), &region.results);
         }
+    }
+
+    // Programs may read the columns above by position.
+    row.optional("mean_ms", measured.mean_ms.map(|mean| mean.value));
+    row.optional("mean_low_ms", measured.mean_ms.map(|mean| mean.ci95[0]));
+    row.optional("mean_high_ms", measured.mean_ms.map(|mean| mean.ci95[1]));
+    row.value("data_survives", measured.survives.data);
+    row.value("reads_survive", measured.survives.reads);
+    row.value("writes_survive", measured.survives.writes);
+    for (region, count) in results.spec.named_counts(measured.setting.replicas) {
+        row.value(&format!("n_{region}"), count);
     }
     row
 }

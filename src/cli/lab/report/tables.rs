@@ -2,7 +2,7 @@
 
 use super::format::{interval, percent, time};
 use crate::cli::lab::results::{Availability, ClientResults, Measurement, Results};
-use crate::cli::lab::spec::{Overlap, QuorumSetting, Serves};
+use crate::cli::lab::spec::{Loss, Overlap, QuorumSetting, Serves, Survival};
 use crate::cli::lab::stats::Proportion;
 
 /// A table of text.
@@ -15,13 +15,14 @@ pub(crate) struct Table {
 /// A heading, whether the column appears only in the wide table, and the cell's text.
 type Column<Row> = (&'static str, bool, fn(&Row) -> String);
 
-const COLUMNS: [Column<Measurement>; 13] = [
+const COLUMNS: [Column<Measurement>; 14] = [
     ("SETTING", false, |row| format!("{}{}", row.setting, if row.best { " *" } else { "" })),
+    ("MEAN", false, |row| time(row.mean_ms.map(|mean| mean.value))),
     ("READ P50", true, |row| time(row.read_ms.map(|latency| latency.p50))),
     ("READ P99", false, |row| time(row.read_ms.map(|latency| latency.p99))),
     ("WRITE P50", true, |row| time(row.write_ms.map(|latency| latency.p50))),
     ("WRITE P99", false, |row| time(row.write_ms.map(|latency| latency.p99))),
-    ("READS", false, |row| row.stale.samples.to_string()),
+    ("READS", true, |row| row.stale.samples.to_string()),
     ("STALE", false, |row| percent(row.stale.share)),
     ("95% CI", false, |row| interval(row.stale)),
     ("MAX BEHIND", true, |row| row.max_versions_behind().to_string()),
@@ -42,8 +43,9 @@ const REGION_CELLS: [Column<ClientResults>; 7] = [
 ];
 
 /// The meaning of the columns of [`settings`].
-pub(super) const SETTING_COLUMNS: [(&str, &str); 10] = [
+pub(super) const SETTING_COLUMNS: [(&str, &str); 11] = [
     ("SETTING", "N replicas, of which a read waits for R and a write for W. * marks a best trade-off."),
+    ("MEAN", "The mean latency of a request, for this workload's shares of reads and writes."),
     ("P50, P99", "The time within which half, or 99%, of the successful requests completed."),
     ("READS", "The number of successful reads."),
     ("STALE", "The share of them that missed a write acknowledged before they started."),
@@ -68,7 +70,7 @@ pub(super) const REGION_COLUMNS: [(&str, &str); 1] =
 
 /// The meaning of the columns of [`guarantees`].
 pub(crate) const GUARANTEE_COLUMNS: [(&str, &str); 4] = [
-    ("REPLICAS", "Copies of each key. N=3x2 means 3 in each of 2 regions."),
+    ("REPLICAS", "Copies of each key. N=3x2 is 3 in each of 2 regions; N=3+2 lists them."),
     ("FRESH FOR", "The regions whose acknowledged writes every read sees."),
     ("ONE LOST", "Which of reads and writes the others serve while a region is down."),
     ("CUT OFF", "Which of them a region serves while it is cut off from the others."),
@@ -120,6 +122,21 @@ pub(crate) fn guarantees(settings: impl IntoIterator<Item = QuorumSetting>) -> O
     let rows: Vec<_> = settings.into_iter().enumerate().filter_map(row).collect();
     let header = ["SETTING"].into_iter().chain(GUARANTEE_COLUMNS.map(|(heading, _)| heading)).collect();
     (!rows.is_empty()).then_some(Table { header, rows })
+}
+
+/// Builds a table of what a setting survives, with one row per loss that the cluster can suffer.
+pub(crate) fn survival(Survival { data, reads, writes }: Survival, has_regions: bool) -> Table {
+    let row = |(name, loss): (&str, Loss)| {
+        let kept = if data >= loss { "are kept" } else { "may be lost" };
+        let succeed = |survived: Loss| if survived >= loss { "succeed" } else { "may fail" };
+        (0, [name, kept, succeed(reads), succeed(writes)].map(str::to_owned).to_vec())
+    };
+
+    let mut rows = vec![row(("a disk or node", Loss::Node))];
+    if has_regions {
+        rows.push(row(("a region", Loss::Region)));
+    }
+    Table { header: vec!["AFTER LOSING", "ACKNOWLEDGED WRITES", "READS", "NEW WRITES"], rows }
 }
 
 /// Builds a table with one row per fault, setting and client region, or `None` without faults.

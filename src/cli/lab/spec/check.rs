@@ -3,13 +3,16 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::sweep::resolve;
+use super::sweep::DEFAULT_N;
 use super::{
-    Fault, FaultKind, FaultTarget, NodeIndex, Share, Size, Spec, SpecError, Sweep, Time, Topology, Workload, list_names,
+    Fault, FaultKind, FaultTarget, NodeIndex, ReadRepair, ReplicaChoice, Replicas, Share, Size, Spec, SpecError, Time,
+    Topology, Workload, list_names,
 };
+use crate::protocol::quorum::Level;
 
 const MAX_N: u8 = 9;
-const MAX_NODES: usize = Topology::MAX_NODES;
+/// The most nodes that the lab starts. Their heartbeats cost time with the square of their number.
+pub(crate) const MAX_NODES: usize = 64;
 const MAX_SETTINGS: usize = 200;
 const MAX_FAULTS: usize = 16;
 const MAX_NAME_CHARS: usize = 100;
@@ -24,11 +27,11 @@ impl Spec {
         check_name("name", &self.name)?;
         // TOML integers are signed.
         in_range("seed", self.seed, 0, i64::MAX.unsigned_abs())?;
-        self.sweep.check(self.region_count())?;
         match &self.regions {
             Some(topology) => self.check_regions(topology)?,
             None => self.check_one_region()?,
         }
+        self.check_sweep()?;
         self.workload.check()?;
         in_range("network.loss", self.network.loss, Share { percent: 0.0 }, Share { percent: 50.0 })?;
         in_range("disk.flush", self.disk.flush, ms(0), ms(1000))?;
@@ -40,27 +43,17 @@ impl Spec {
 
     fn check_one_region(&self) -> Result<(), SpecError> {
         let nodes = self.node_count();
-        let n = self.sweep.largest_n();
-        let fits = (usize::from(n)..=MAX_NODES).contains(&nodes);
-        ensure(fits, "nodes", format!("must be from the largest N ({n}) to {MAX_NODES}, got {nodes}"))?;
+        if self.nodes.is_some() && !self.is_existing_cluster {
+            in_range("nodes", nodes, 1, MAX_NODES)?;
+        }
+
         let problem = "applies only to a cluster with regions; set `regions`, such as eu=3,us=3";
         ensure(self.network.wan.is_none(), "network.wan", problem)?;
         ensure(self.workload.clients.is_empty(), "workload.clients", problem)
     }
 
     fn check_regions(&self, topology: &Topology) -> Result<(), SpecError> {
-        let n = self.sweep.largest_n();
-        if let Some(small) = topology.regions().iter().find(|region| region.nodes.len() < usize::from(n)) {
-            let problem = format!(
-                "each region stores N replicas, so {} needs {n} nodes and has {}; add nodes or lower N",
-                small.name,
-                small.nodes.len()
-            );
-            return Err(invalid("regions", problem));
-        }
-        for name in &self.workload.clients {
-            topology.find(name).map_err(|error| invalid("workload.clients", error.to_string()))?;
-        }
+        self.check_clients(topology)?;
         if self.is_existing_cluster {
             return Ok(());
         }
@@ -74,7 +67,7 @@ impl Spec {
             Some(wan) => wan.check(topology).map_err(|error| invalid("network.wan", error.to_string())),
             None => {
                 let problem = "must give the round trips between the regions, such as 80ms or eu:us=80ms";
-                ensure(self.region_count() == 1, "network.wan", problem)
+                ensure(topology.regions().len() == 1, "network.wan", problem)
             }
         }
     }
@@ -125,36 +118,91 @@ impl Spec {
         let same_disk = collides(|kind| kind == FaultKind::Crash || kind.delays_flushes());
         ensure(!same_disk, &key("at"), "overlaps a crash or disk fault of the same node; leave a gap between them")
     }
-}
 
-impl Sweep {
-    fn check(&self, regions: u8) -> Result<(), SpecError> {
-        let lengths = [("n", self.n.len()), ("sloppy", self.sloppy.len()), ("read_repair", self.read_repair.len())];
+    fn check_clients(&self, topology: &Topology) -> Result<(), SpecError> {
+        const KEY: &str = "workload.clients";
+        let clients = &self.workload.clients;
+        for region in clients {
+            topology.find(&region.name).map_err(|error| invalid(KEY, error.to_string()))?;
+        }
+
+        let shares: Vec<f64> = clients.iter().filter_map(|region| Some(region.share?.percent)).collect();
+        if shares.is_empty() {
+            return Ok(());
+        }
+        let lists_each_once = topology.names().all(|name| clients.iter().filter(|one| one.name == *name).count() <= 1);
+        // Rounded shares, such as three of 33%, miss the total slightly.
+        let adds_up = (shares.iter().sum::<f64>() - 100.0).abs() <= shares.len() as f64 / 2.0;
+        let problem = "must give each listed region one share, and 100% in all, such as eu=80%,us=20%";
+        ensure(shares.len() == clients.len() && lists_each_once && adds_up, KEY, problem)
+    }
+
+    fn check_sweep(&self) -> Result<(), SpecError> {
+        let sweep = &self.sweep;
+        let lengths = [("n", sweep.n.len()), ("sloppy", sweep.sloppy.len()), ("read_repair", sweep.read_repair.len())];
         for (name, length) in lengths {
             let fits = (1..=usize::from(MAX_N)).contains(&length);
             ensure(fits, &format!("sweep.{name}"), format!("must list 1 to {MAX_N} values, got {length}"))?;
         }
-        self.n.iter().try_for_each(|n| in_range("sweep.n", *n, 1, MAX_N))?;
-        let n = self.largest_n();
-        for (key, levels) in [("sweep.r", &self.r), ("sweep.w", &self.w)] {
-            if let Some(level) = levels.iter().find(|level| resolve(**level, n, regions).is_none()) {
-                let allowed = match regions {
-                    1 => format!("1 to N ({n}), quorum or all"),
-                    _ => format!(
-                        "1 to {} (N in all regions together), local_one, local_quorum, quorum, each_quorum or all",
-                        usize::from(n) * usize::from(regions)
-                    ),
-                };
-                return Err(invalid(key, format!("must be {allowed}, got {level}")));
+        sweep.n.iter().try_for_each(|choice| self.check_replicas(choice))?;
+
+        let most = self.replica_choices().map(Replicas::total).max().unwrap_or(0);
+        for (key, levels) in [("sweep.r", &sweep.r), ("sweep.w", &sweep.w)] {
+            let fits = |level| self.replica_choices().any(|replicas| self.resolve(level, replicas).is_some());
+            let Some(level) = levels.iter().find(|level| !fits(**level)) else { continue };
+            let problem = match level {
+                Level::LocalOne | Level::LocalQuorum => {
+                    format!("{level} needs a replica in each region with clients; change N or the clients")
+                }
+                _ if self.region_sizes().len() == 1 => format!("must be 1 to N ({most}), quorum or all, got {level}"),
+                _ => format!(
+                    "must be 1 to {most} (N in all regions together), local_one, local_quorum, quorum, each_quorum or \
+                     all, got {level}"
+                ),
+            };
+            return Err(invalid(key, problem));
+        }
+
+        let only_sloppy = sweep.sloppy.iter().all(|sloppy| sloppy.0);
+        let only_sync = sweep.read_repair.iter().all(|mode| *mode == ReadRepair::Sync);
+        ensure(
+            !(only_sloppy && only_sync),
+            "sweep.read_repair",
+            "sync cannot be combined with sloppy quorums; use async",
+        )?;
+
+        let count = self.settings().len();
+        ensure(count > 0, "sweep", "has no N with enough replicas for both a listed R and a listed W")?;
+        let problem = format!("has {count} settings; list fewer values, for at most {MAX_SETTINGS}");
+        ensure(count <= MAX_SETTINGS, "sweep", problem)
+    }
+
+    fn check_replicas(&self, choice: &ReplicaChoice) -> Result<(), SpecError> {
+        const KEY: &str = "sweep.n";
+        in_range(KEY, choice.largest(), 1, MAX_N)?;
+
+        match (choice, &self.regions) {
+            (ReplicaChoice::InEachRegion(n), regions) => {
+                let nodes = self.region_sizes().into_iter().max().unwrap_or(0);
+                let place = if regions.is_some() { "regions of at most" } else { "a cluster of" };
+                let problem = format!("cannot measure N = {n} on {place} {nodes} nodes; use {nodes} or less");
+                // The default must suit every cluster.
+                ensure(usize::from(*n) <= nodes || *n == DEFAULT_N, KEY, problem)
+            }
+            (ReplicaChoice::ByRegion(_), None) => Err(invalid(KEY, "names regions, but the cluster has none")),
+            (ReplicaChoice::ByRegion(counts), Some(topology)) => {
+                for (name, count) in counts {
+                    let nodes = topology.find(name).map_err(|error| invalid(KEY, error.to_string()))?.nodes.len();
+                    let problem = format!("{name} has {nodes} nodes, so it cannot store {count} replicas");
+                    ensure(usize::from(*count) <= nodes, KEY, problem)?;
+                }
+
+                let has_all = topology.names().all(|name| choice.count_in(Some(name)).is_some());
+                let problem =
+                    format!("must give one count for each of {}; 0 excludes a region", list_names(topology.names()));
+                ensure(has_all && counts.len() == topology.regions().len(), KEY, problem)
             }
         }
-        let count = self.settings(regions).len();
-        ensure(count > 0, "sweep.read_repair", "sync cannot be combined with sloppy quorums; use async")?;
-        ensure(
-            count <= MAX_SETTINGS,
-            "sweep",
-            format!("has {count} settings; list fewer values, for at most {MAX_SETTINGS}"),
-        )
     }
 }
 

@@ -4,23 +4,31 @@ mod check;
 mod delay;
 mod fault;
 mod file;
+mod replicas;
 mod setting;
+mod survival;
 mod sweep;
 mod topology;
 mod values;
+mod workload;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+pub(crate) use check::MAX_NODES;
 pub(crate) use delay::Delay;
 use fault::FaultTarget;
 pub(crate) use fault::{Fault, FaultKind, NodeIndex};
 pub(crate) use file::{SpecError, line_of};
-pub(crate) use setting::{Guarantees, Need, Overlap, QuorumLevel, QuorumSetting, Serves};
+pub(crate) use replicas::{ReplicaChoice, Replicas};
+pub(crate) use setting::{Guarantees, Overlap, QuorumLevel, QuorumSetting, Serves};
+pub(crate) use survival::{Loss, Survival};
 pub(crate) use sweep::Sweep;
 pub(crate) use topology::{MAX_ROUND_TRIP, Region, RegionName, RoundTrips, Topology, TopologyError, list_names};
 pub(crate) use values::{KeyDistribution, ReadRepair, Share, Size, Switch, Time, ValueError};
+pub(crate) use workload::{ClientRegion, Kind, Workload};
 
 /// An experiment. Call [`Spec::check`] before running it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -71,14 +79,24 @@ impl Spec {
         self.nodes.map_or(usize::from(self.sweep.largest_n().max(3)) + fallbacks, usize::from)
     }
 
-    /// Returns the number of regions, which is 1 if the spec names none.
-    pub(crate) fn region_count(&self) -> u8 {
-        self.regions.as_ref().map_or(1, |topology| u8::try_from(topology.regions().len()).unwrap_or(u8::MAX))
+    /// Returns the number of nodes in each region. A spec that names no regions has one.
+    pub(crate) fn region_sizes(&self) -> Vec<usize> {
+        match &self.regions {
+            Some(topology) => topology.regions().iter().map(|region| region.nodes.len()).collect(),
+            None => vec![self.node_count()],
+        }
     }
 
     /// Returns the named regions that have clients.
     pub(crate) fn client_regions(&self) -> impl Iterator<Item = &Region> {
-        self.regions.iter().flat_map(Topology::regions).filter(|region| self.workload.has_clients_in(&region.name))
+        self.regions.iter().flat_map(Topology::regions).filter(|region| self.workload.weight_of(&region.name) > 0.0)
+    }
+
+    /// Returns the positions of the regions that have clients.
+    pub(crate) fn homes(&self) -> Vec<usize> {
+        let Some(topology) = &self.regions else { return vec![0] };
+        let homes = topology.names().enumerate().filter(|(_, name)| self.workload.weight_of(name) > 0.0);
+        homes.map(|(home, _)| home).collect()
     }
 
     /// Returns the round trip that the distance between two nodes' regions adds.
@@ -105,9 +123,27 @@ impl Spec {
         region.nodes.clone().all(|node| self.faults.iter().filter(stops).any(|fault| self.affects(fault, node)))
     }
 
-    /// Returns the settings to compare, sorted and without duplicates.
-    pub(crate) fn settings(&self) -> Vec<QuorumSetting> {
-        self.sweep.settings(self.region_count())
+    /// Returns the name of each region with its number of replicas. A spec without regions has none.
+    pub(crate) fn named_counts(&self, replicas: Replicas) -> impl Iterator<Item = (&RegionName, usize)> {
+        self.regions.iter().flat_map(Topology::names).zip(replicas.counts())
+    }
+
+    /// Returns the regions that need a count of their own, because a bucket's `n` alone would give them more replicas.
+    pub(crate) fn reduced_counts(&self, replicas: Replicas) -> impl Iterator<Item = (&RegionName, usize)> {
+        let sizes = self.named_counts(replicas).zip(self.region_sizes());
+        sizes.filter(move |((_, count), nodes)| *count < usize::from(replicas.n()).min(*nodes)).map(|(named, _)| named)
+    }
+
+    /// Returns the settings of a bucket that has the workload's kind and these replicas.
+    pub(crate) fn bucket_settings(&self, replicas: Replicas) -> serde_json::Value {
+        let mut settings = json!({ "n": replicas.n() });
+        for (region, count) in self.reduced_counts(replicas) {
+            settings["regions"][region.as_str()] = count.into();
+        }
+        if let Some((name, value)) = self.workload.kind.bucket_setting() {
+            settings[name] = value.into();
+        }
+        settings
     }
 
     /// Sets the workload's duration and scales the fault timeline to match.
@@ -117,44 +153,6 @@ impl Spec {
             time.0 = Duration::from_millis((time.0.as_millis() as f64 * factor).round() as u64);
         }
         self.workload.duration = duration;
-    }
-}
-
-/// The requests sent for each setting.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Workload {
-    pub(crate) duration: Time,
-    /// Mean requests per second.
-    pub(crate) rate: u32,
-    pub(crate) reads: Share,
-    pub(crate) keys: usize,
-    pub(crate) distribution: KeyDistribution,
-    pub(crate) value_size: Size,
-    pub(crate) timeout: Time,
-    /// The regions that send requests, in equal shares. Empty means all.
-    #[serde(deserialize_with = "values::list", skip_serializing_if = "Vec::is_empty")]
-    pub(crate) clients: Vec<RegionName>,
-}
-
-impl Workload {
-    pub(crate) fn has_clients_in(&self, region: &RegionName) -> bool {
-        self.clients.is_empty() || self.clients.contains(region)
-    }
-}
-
-impl Default for Workload {
-    fn default() -> Self {
-        Self {
-            duration: Time(Duration::from_secs(10)),
-            rate: 500,
-            reads: Share { percent: 70.0 },
-            keys: 100,
-            distribution: KeyDistribution::ZIPF,
-            value_size: Size(100),
-            timeout: Time(Duration::from_secs(1)),
-            clients: Vec::new(),
-        }
     }
 }
 

@@ -5,8 +5,10 @@ use std::fmt::{self, Display};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::Replicas;
 use super::values::{ReadRepair, one};
 use crate::protocol::quorum::Level;
+use crate::protocol::quorum::overlap::overlaps;
 
 /// A level that the lab compares, with the weaker names first. A count is a number in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,20 +48,6 @@ impl QuorumLevel {
             Self::All => Level::All,
         }
     }
-
-    /// Returns the replies that the level waits for, with `n` replicas in each of the regions.
-    pub(super) fn need(self, n: u8, regions: u8) -> Need {
-        let n = usize::from(n);
-        let replicas = n * usize::from(regions);
-        match self {
-            Self::Count(count) => Need::Anywhere(count.into()),
-            Self::LocalOne => Need::Local(1),
-            Self::LocalQuorum => Need::Local(n / 2 + 1),
-            Self::Quorum => Need::Anywhere(replicas / 2 + 1),
-            Self::EachQuorum => Need::InEachRegion(n / 2 + 1),
-            Self::All => Need::Anywhere(replicas),
-        }
-    }
 }
 
 impl Display for QuorumLevel {
@@ -83,25 +71,6 @@ impl<'de> Deserialize<'de> for QuorumLevel {
     }
 }
 
-/// A number of replies, and the regions that they must come from.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Need {
-    Anywhere(usize),
-    /// From the client's region.
-    Local(usize),
-    InEachRegion(usize),
-}
-
-impl Need {
-    /// Returns the number of replies from all regions together.
-    pub(super) fn total(self, regions: u8) -> usize {
-        match self {
-            Self::Anywhere(count) | Self::Local(count) => count,
-            Self::InEachRegion(count) => count * usize::from(regions),
-        }
-    }
-}
-
 /// The writes that every read quorum includes a replica of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -119,7 +88,8 @@ pub(crate) struct Serves {
     pub(crate) writes: bool,
 }
 
-/// The behaviour of strict quorums in several regions, as it follows from the levels.
+/// The behaviour of strict quorums in several regions, as it follows from the levels. If the regions differ, each
+/// field is the worst case.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Guarantees {
     pub(crate) replicas: usize,
@@ -133,83 +103,68 @@ pub(crate) struct Guarantees {
 /// One combination of the sweep.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct QuorumSetting {
-    /// Replicas in each region.
-    pub(crate) n: u8,
-    #[serde(default = "one_region", skip_serializing_if = "is_one_region")]
-    pub(crate) regions: u8,
+    #[serde(flatten)]
+    pub(crate) replicas: Replicas,
     pub(crate) r: QuorumLevel,
     pub(crate) w: QuorumLevel,
     pub(crate) sloppy: bool,
     pub(crate) read_repair: ReadRepair,
 }
 
-const fn one_region() -> u8 {
-    1
-}
-
-const fn is_one_region(regions: &u8) -> bool {
-    *regions == 1
-}
-
 impl QuorumSetting {
-    /// Returns the number of replicas in all regions together.
-    pub(crate) fn replicas(self) -> usize {
-        usize::from(self.n) * usize::from(self.regions)
-    }
+    /// Returns where read and write quorums must share a replica, for clients in the regions `homes`. In one region,
+    /// that is the rule R + W > N.
+    pub(crate) fn overlap(self, homes: &[usize]) -> Overlap {
+        let counts = self.replicas.counts();
+        let sees = |reader: &usize, writer: &usize| overlaps(&counts, self.r.level(), *reader, self.w.level(), *writer);
 
-    pub(crate) fn read_need(self) -> Need {
-        self.r.need(self.n, self.regions)
-    }
-
-    pub(crate) fn write_need(self) -> Need {
-        self.w.need(self.n, self.regions)
-    }
-
-    /// Returns where read and write quorums must share a replica. In one region, that is the rule R + W > N.
-    pub(crate) fn overlap(self) -> Overlap {
-        use Need::{InEachRegion, Local};
-        let read = self.read_need();
-        let write = self.write_need();
-        let overlaps = match (read, write) {
-            (Local(r) | InEachRegion(r), Local(w) | InEachRegion(w)) => r + w > usize::from(self.n),
-            _ => read.total(self.regions) + write.total(self.regions) > self.replicas(),
-        };
-        match (read, write) {
-            _ if !overlaps => Overlap::None,
-            (Local(_), Local(_)) if self.regions > 1 => Overlap::OwnRegion,
-            _ => Overlap::AllRegions,
+        if homes.iter().all(|reader| homes.iter().all(|writer| sees(reader, writer))) {
+            Overlap::AllRegions
+        } else if homes.iter().all(|home| sees(home, home)) {
+            Overlap::OwnRegion
+        } else {
+            Overlap::None
         }
     }
 
     /// Returns `None` for one region, and for sloppy quorums, whose fallbacks can replace any replica.
     pub(crate) fn guarantees(self) -> Option<Guarantees> {
-        (self.regions > 1 && !self.sloppy).then(|| Guarantees {
-            replicas: self.replicas(),
-            overlap: self.overlap(),
-            other_region_lost: self.serves_with(self.regions - 1),
-            own_region_cut_off: self.serves_with(1),
+        let counts = self.replicas.counts();
+        if counts.len() == 1 || self.sloppy {
+            return None;
+        }
+
+        let homes: Vec<usize> = (0..counts.len()).filter(|region| counts[*region] > 0).collect();
+        let reaching = |home: usize, is_reachable: &dyn Fn(usize) -> bool| {
+            (home, (0..counts.len()).map(|region| if is_reachable(region) { counts[region] } else { 0 }).collect())
+        };
+        let cut_off: Vec<_> = homes.iter().map(|home| reaching(*home, &|region| region == *home)).collect();
+        let mut one_lost = Vec::new();
+        for lost in 0..counts.len() {
+            let others = (0..counts.len()).filter(|home| *home != lost && (homes.contains(home) || homes == [lost]));
+            one_lost.extend(others.map(|home| reaching(home, &|region| region != lost)));
+        }
+
+        Some(Guarantees {
+            replicas: self.replicas.total(),
+            overlap: self.overlap(&homes),
+            other_region_lost: self.serves(&one_lost),
+            own_region_cut_off: self.serves(&cut_off),
         })
     }
 
-    /// Returns what a client can do that reaches some of the regions, including its own.
-    fn serves_with(self, reachable: u8) -> Serves {
-        let is_met = |need| match need {
-            Need::Anywhere(count) => count <= usize::from(self.n) * usize::from(reachable),
-            Need::Local(_) => true,
-            Need::InEachRegion(_) => reachable == self.regions,
+    /// Returns what all of some clients can do. Each is given by its region, and the replicas that it reaches.
+    fn serves(self, clients: &[(usize, Vec<usize>)]) -> Serves {
+        let is_met = |level: QuorumLevel| {
+            clients.iter().all(|(home, reachable)| self.replicas.need(level.level(), *home).is_met_by(reachable))
         };
-        Serves { reads: is_met(self.read_need()), writes: is_met(self.write_need()) }
-    }
-
-    /// Formats N, as `3` in one region and as `3x2` in two.
-    pub(crate) fn n_label(self) -> String {
-        if self.regions > 1 { format!("{}x{}", self.n, self.regions) } else { self.n.to_string() }
+        Serves { reads: is_met(self.r), writes: is_met(self.w) }
     }
 }
 
 impl Display for QuorumSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "N={} R={} W={}{}", self.n_label(), self.r, self.w, if self.sloppy { " sloppy" } else { "" })?;
+        write!(f, "N={} R={} W={}{}", self.replicas, self.r, self.w, if self.sloppy { " sloppy" } else { "" })?;
         if self.read_repair != ReadRepair::Auto {
             write!(f, " repair={}", self.read_repair)?;
         }
@@ -225,39 +180,48 @@ mod tests {
     use crate::protocol::types::StoreId;
 
     /// Returns whether the nodes' own rule lets a client in region `home` proceed with the replicas in a bit set.
-    fn is_enough(setting: QuorumSetting, level: QuorumLevel, home: u8) -> impl Fn(u32) -> bool {
-        let store = |replica: u8| StoreId::from_bits(1 << replica);
-        let region = |index: u8| RegionOwners {
+    fn is_enough(counts: &[u8], level: QuorumLevel, home: usize) -> impl Fn(u32) -> bool + use<> {
+        let mut stores = (0..).map(|replica| StoreId::from_bits(1 << replica));
+        let region = |(index, n): (usize, &u8)| RegionOwners {
             region: index.to_string().into(),
-            n: setting.n.into(),
-            owners: (index * setting.n..(index + 1) * setting.n).map(store).collect(),
+            n: usize::from(*n),
+            owners: stores.by_ref().take(usize::from(*n)).collect(),
         };
-        let live = [OwnersIn { layout: 1, regions: (0..setting.regions).map(region).collect() }];
+        let live = [OwnersIn { layout: 1, regions: counts.iter().enumerate().map(region).collect() }];
         let required = requirement(level.level(), &live, &home.to_string()).unwrap();
         move |replicas| required.feasible(|store| store.bits() & u128::from(replicas) != 0).is_ok()
     }
 
     #[test]
     fn guarantees_match_the_quorum_rule_of_the_nodes() {
-        for (n, regions) in [(1, 3), (2, 2), (3, 2), (3, 3)] {
-            let levels = (1..=n * regions).map(Count).chain([LocalOne, LocalQuorum, Quorum, EachQuorum, All]);
+        for counts in [&[1, 1, 1][..], &[2, 2], &[3, 3], &[3, 3, 3], &[3, 2], &[1, 4], &[2, 0, 3]] {
+            let total: u8 = counts.iter().sum();
+            let everyone = (1_u32 << total) - 1;
+            let region = |index: usize| ((1_u32 << counts[index]) - 1) << counts[..index].iter().sum::<u8>();
+            let homes = || (0..counts.len()).filter(|home| counts[*home] > 0);
+            let pairs = || homes().flat_map(|home| homes().map(move |other| (home, other)));
+
+            let levels = (1..=total).map(Count).chain([LocalOne, LocalQuorum, Quorum, EachQuorum, All]);
             for (r, w) in levels.clone().flat_map(|r| levels.clone().map(move |w| (r, w))) {
-                let setting = QuorumSetting { n, regions, r, w, sloppy: false, read_repair: ReadRepair::Auto };
-                let everyone = (1_u32 << setting.replicas()) - 1;
-                let can_read = is_enough(setting, r, 0);
-                let sees_writes_from = |home| {
-                    let can_write = is_enough(setting, w, home);
+                let replicas = counts.iter().copied().collect();
+                let setting = QuorumSetting { replicas, r, w, sloppy: false, read_repair: ReadRepair::Auto };
+                let guarantees = setting.guarantees().unwrap();
+
+                let sees = |(reader, writer)| {
+                    let can_read = is_enough(counts, r, reader);
+                    let can_write = is_enough(counts, w, writer);
                     !(0..=everyone).any(|readers| can_read(readers) && can_write(everyone ^ readers))
                 };
-                let guarantees = setting.guarantees().unwrap();
-                assert_eq!(guarantees.overlap != Overlap::None, sees_writes_from(0), "{setting}");
-                assert_eq!(guarantees.overlap == Overlap::AllRegions, sees_writes_from(1), "{setting}");
-                for (serves, reachable) in
-                    [(guarantees.other_region_lost, everyone >> n), (guarantees.own_region_cut_off, (1 << n) - 1)]
-                {
-                    assert_eq!(serves.reads, can_read(reachable), "{setting}");
-                    assert_eq!(serves.writes, is_enough(setting, w, 0)(reachable), "{setting}");
-                }
+                assert_eq!(guarantees.overlap != Overlap::None, homes().all(|home| sees((home, home))), "{setting}");
+                assert_eq!(guarantees.overlap == Overlap::AllRegions, pairs().all(sees), "{setting}");
+
+                let survives_loss = |level| {
+                    pairs().all(|(home, lost)| home == lost || is_enough(counts, level, home)(everyone ^ region(lost)))
+                };
+                let survives_cut = |level| homes().all(|home| is_enough(counts, level, home)(region(home)));
+                let Guarantees { other_region_lost: lost, own_region_cut_off: cut_off, .. } = guarantees;
+                assert_eq!([lost.reads, lost.writes], [r, w].map(survives_loss), "{setting}");
+                assert_eq!([cut_off.reads, cut_off.writes], [r, w].map(survives_cut), "{setting}");
             }
         }
     }

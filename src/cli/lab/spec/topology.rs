@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::values::{Time, serde_as_text, to_text};
 use crate::protocol::types::parse::{self, excerpt};
 
-const MAX_REGIONS: usize = 16;
-const MAX_NAME_LEN: usize = 32;
+pub(super) const MAX_REGIONS: usize = 16;
+const MAX_NAME_LEN: usize = 64;
 /// Leaves a margin below the heartbeat timeout of 500 ms.
 pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
 
@@ -20,7 +20,7 @@ pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
 pub(crate) enum TopologyError {
     #[error("expected REGION=NODES with at least one node, such as eu=3,us=3, got {0:?}")]
     Syntax(String),
-    #[error("a region name must be 1 to {MAX_NAME_LEN} ASCII letters, digits, '-' or '_', got {0:?}")]
+    #[error("a region name must be 1 to {MAX_NAME_LEN} ASCII letters, digits, '-', '_' or '.', got {0:?}")]
     Name(String),
     #[error("region {0} is listed twice")]
     Duplicate(RegionName),
@@ -59,7 +59,7 @@ impl FromStr for RegionName {
 
     fn from_str(text: &str) -> Result<Self, TopologyError> {
         let name = text.trim();
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=MAX_NAME_LEN).contains(&name.len()) || !name.bytes().all(is_plain) {
             return Err(TopologyError::Name(excerpt(name)));
         }
@@ -90,10 +90,10 @@ pub(crate) struct Region {
 pub(crate) struct Topology(Vec<Region>);
 
 impl Topology {
-    /// The most nodes that one process starts.
+    /// The most nodes that `quorate dev` starts.
     pub(crate) const MAX_NODES: usize = 16;
 
-    /// Parses the regions of a cluster that one process can start.
+    /// Parses the regions of a cluster that `quorate dev` can start.
     pub(crate) fn parse_local(text: &str) -> Result<Self, TopologyError> {
         let topology: Self = text.parse()?;
         if topology.nodes() > Self::MAX_NODES { Err(TopologyError::TooManyNodes) } else { Ok(topology) }
@@ -158,9 +158,9 @@ impl Display for Topology {
 }
 
 /// The round trips between regions, written as `eu:us=72ms,150ms`. A time alone applies to every pair not listed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RoundTrips {
-    pairs: Vec<([RegionName; 2], Time)>,
+    pub(crate) pairs: Vec<([RegionName; 2], Time)>,
     default: Option<Time>,
 }
 
@@ -179,7 +179,10 @@ impl RoundTrips {
 
     /// Returns the round trip between two regions, which is zero within one.
     pub(crate) fn between(&self, one: &RegionName, other: &RegionName) -> Duration {
-        self.listed(one, other).or(self.default).filter(|_| one != other).map_or(Duration::ZERO, |time| time.0)
+        if one == other {
+            return Duration::ZERO;
+        }
+        self.listed(one, other).or(self.default).map_or(Duration::ZERO, |time| time.0)
     }
 
     fn listed(&self, one: &RegionName, other: &RegionName) -> Option<Time> {
@@ -213,7 +216,7 @@ impl FromStr for RoundTrips {
             let time = parse::precise_duration(text).ok().filter(|time| *time <= MAX_ROUND_TRIP);
             time.map(Time).ok_or_else(|| TopologyError::RoundTrip(excerpt(text)))
         };
-        let mut round_trips = Self { pairs: Vec::new(), default: None };
+        let mut round_trips = Self::default();
         for item in text.split(',') {
             if let Some((names, value)) = item.split_once('=') {
                 round_trips.add_pair(names, time(value)?)?;

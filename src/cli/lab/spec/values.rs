@@ -117,7 +117,7 @@ impl Display for Size {
 /// A percentage. The sign is required, because `0.5` could mean a half or half a percent.
 #[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
 pub(crate) struct Share {
-    pub(super) percent: f64,
+    pub(crate) percent: f64,
 }
 
 impl Share {
@@ -148,7 +148,7 @@ impl Display for Share {
 
 /// `on` or `off`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Switch(pub(super) bool);
+pub(crate) struct Switch(pub(crate) bool);
 
 impl FromStr for Switch {
     type Err = ParseError;
@@ -210,6 +210,7 @@ pub(crate) struct KeyDistribution {
 }
 
 impl KeyDistribution {
+    pub(crate) const UNIFORM: Self = Self { exponent: 0.0 };
     pub(super) const ZIPF: Self = Self { exponent: 0.99 };
 }
 
@@ -219,7 +220,7 @@ impl FromStr for KeyDistribution {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let (name, arguments) = split_call(text);
         match (name.as_str(), &arguments[..]) {
-            ("uniform", []) => Ok(Self { exponent: 0.0 }),
+            ("uniform", []) => Ok(Self::UNIFORM),
             ("zipf", []) => Ok(Self::ZIPF),
             ("zipf", [exponent]) => Ok(Self { exponent: parameter(exponent)? }),
             _ => Err(ValueError::expected("uniform, zipf or zipf(EXPONENT)", text)),

@@ -1,0 +1,217 @@
+//! Chooses a setting from the results of a run, and prints the reasons.
+
+use std::cmp::Reverse;
+
+use serde_json::{Value, json};
+
+use super::instructions::{ExistingBucket, Instructions};
+use super::requirements::Requirements;
+use super::{LEGEND, render, render_optional};
+use crate::cli::lab::report::format::{percent, time};
+use crate::cli::lab::report::tables::{self, Table};
+use crate::cli::lab::results::{Measurement, Results};
+use crate::cli::lab::spec::{Loss, RegionName, list_names};
+use crate::cli::support::args::Format;
+use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
+
+/// The results of a run, judged by requirements.
+pub(super) struct Advice {
+    /// Its settings are sorted by mean latency.
+    results: Results,
+    requirements: Requirements,
+    /// The regions whose results leave out their own outage.
+    regions_down: Vec<RegionName>,
+    bucket: Option<ExistingBucket>,
+}
+
+impl Advice {
+    pub(super) fn new(mut results: Results, requirements: Requirements, bucket: Option<ExistingBucket>) -> Self {
+        let mean = |measured: &Measurement| measured.mean_ms.map_or(f64::INFINITY, |mean| mean.value);
+        results.settings.sort_by(|a, b| mean(a).total_cmp(&mean(b)));
+
+        let regions_down = exclude_outages(&mut results.settings);
+        Self { results, requirements, regions_down, bucket }
+    }
+
+    /// Prints the advice. Fails if no setting qualifies.
+    pub(super) fn show(&self, format: Option<Format>) -> Result<(), Failure> {
+        let recommended = self.recommend(&self.requirements);
+        if format == Some(Format::Json) {
+            if !self.results.complete {
+                note("note: the run stopped early, so some settings were not measured");
+            }
+            print(&json(&self.to_json(recommended))?)?;
+        } else {
+            print(self.to_text(recommended, format == Some(Format::Wide)).as_bytes())?;
+            note(&self.describe_requirements());
+            note(&self.results.conditions());
+            note(&self.results.limits());
+        }
+
+        let next = "relax a requirement, or measure other settings with -n, -r and -w";
+        recommended.map(drop).ok_or_else(|| Failure::new(Exit::Failed, "none of the measured settings qualifies", next))
+    }
+
+    fn qualifying(&self, requirements: &Requirements) -> Vec<&Measurement> {
+        self.results.settings.iter().filter(|measured| requirements.missed_by(measured).is_empty()).collect()
+    }
+
+    fn rejected(&self) -> impl Iterator<Item = (&Measurement, Vec<String>)> {
+        let judged = self.results.settings.iter().map(|measured| (measured, self.requirements.missed_by(measured)));
+        judged.filter(|(_, missed)| !missed.is_empty())
+    }
+
+    fn current(&self) -> Option<&Measurement> {
+        let setting = self.bucket.as_ref()?.setting?;
+        self.results.settings.iter().find(|measured| measured.setting == setting)
+    }
+
+    /// Chooses among the qualifying settings that are not measurably slower than the fastest.
+    fn recommend(&self, requirements: &Requirements) -> Option<&Measurement> {
+        let qualifying = self.qualifying(requirements);
+        let fastest = *qualifying.first()?;
+
+        let current = self.current().map(|measured| measured.setting);
+        let cost = |measured: &Measurement| {
+            let is_change = current != Some(measured.setting);
+            (is_change, !measured.is_never_stale(), measured.stale.share.unwrap_or(1.0), Reverse(measured.survives))
+        };
+        let tied = qualifying.into_iter().filter(|measured| !fastest.is_faster_than(measured));
+        tied.reduce(|best, other| if cost(other) < cost(best) { other } else { best })
+    }
+
+    fn instructions(&self, measured: &Measurement) -> Instructions {
+        Instructions::new(&self.results.spec, measured.setting, self.bucket.as_ref())
+    }
+
+    /// States the requirements, including defaults, and the requests that they do not apply to.
+    fn describe_requirements(&self) -> String {
+        let required = format!("Required: {}.", self.requirements);
+        if self.regions_down.is_empty() {
+            return required;
+        }
+        format!(
+            "{required} No setting can serve the clients in {} while their own region is down, so those requests \
+             count only in a setting's totals, and not against these limits.",
+            list_names(&self.regions_down)
+        )
+    }
+
+    fn to_json(&self, recommended: Option<&Measurement>) -> Value {
+        let qualifying: Vec<_> = self.qualifying(&self.requirements).iter().map(|measured| measured.setting).collect();
+        let explain = |measured: &Measurement, reasons| json!({ "setting": measured.setting, "reasons": reasons });
+        let rejected: Vec<_> = self.rejected().map(|(measured, reasons)| explain(measured, reasons)).collect();
+
+        let mut document = json!({
+            "recommended": recommended.map(|measured| measured.setting),
+            "survives": recommended.map(|measured| measured.survives),
+            "instructions": recommended.map(|measured| self.instructions(measured)),
+            "qualifying": qualifying,
+            "rejected": rejected,
+            "requirements": self.describe_requirements(),
+            "conditions": self.results.conditions(),
+            "limits": self.results.limits(),
+        });
+        if let Some(bucket) = &self.bucket {
+            document["inputs"] = bucket.inputs.clone();
+            document["current"] = json!(self.current().map(|now| explain(now, self.requirements.missed_by(now))));
+        }
+        document
+    }
+
+    fn to_text(&self, recommended: Option<&Measurement>, wide: bool) -> String {
+        let row = |(measured, missed): (&Measurement, Vec<String>)| {
+            vec![measured.setting.to_string(), time(measured.mean_ms.map(|mean| mean.value)), missed.join("; ")]
+        };
+        let rows: Vec<_> = self.rejected().map(row).enumerate().collect();
+        let rejected = (!rows.is_empty()).then(|| Table { header: vec!["SETTING", "MEAN", "REJECTED FOR"], rows });
+        let Some(measured) = recommended else { return rejected.map(render).unwrap_or_default() };
+
+        let heading = match (&self.bucket, self.current()) {
+            (Some(bucket), Some(current)) if current.setting == measured.setting => {
+                format!("Keep {} for bucket {}.\n", measured.setting, bucket.name)
+            }
+            _ => format!("Use {}:\n{}", measured.setting, self.instructions(measured)),
+        };
+        let survival = tables::survival(measured.survives, measured.setting.replicas.regions() > 1);
+        let sections = [
+            heading,
+            self.comparison(measured),
+            render_optional(tables::regions([measured], wide)),
+            render_optional(Some(survival)),
+            self.alternative_for_a_lost_node(measured),
+            "\nQualifying settings, fastest first:\n".to_owned(),
+            render(tables::settings(self.qualifying(&self.requirements), wide)),
+            LEGEND.to_owned(),
+            render_optional(rejected),
+        ];
+        sections.concat()
+    }
+
+    /// Compares the advice with the bucket's setting, if the two differ.
+    fn comparison(&self, recommended: &Measurement) -> String {
+        let Some(current) = self.current().filter(|current| current.setting != recommended.setting) else {
+            return String::new();
+        };
+
+        let row = |(name, measured): (&str, &Measurement)| {
+            let latencies = [
+                measured.mean_ms.map(|mean| mean.value),
+                measured.read_ms.map(|latency| latency.p99),
+                measured.write_ms.map(|latency| latency.p99),
+            ];
+            let mut cells = vec![name.to_owned(), measured.setting.to_string()];
+            cells.extend(latencies.map(time));
+            cells.push(percent(measured.stale.share));
+            cells
+        };
+        let rows = [("current", current), ("advised", recommended)].map(row).into_iter().enumerate().collect();
+        let header = vec!["", "SETTING", "MEAN", "READ P99", "WRITE P99", "STALE"];
+        let mut text = render_optional(Some(Table { header, rows }));
+
+        let missed = self.requirements.missed_by(current);
+        if !missed.is_empty() {
+            text += &paragraph(&format!("The current setting is rejected: {}.", missed.join("; ")));
+        }
+        text
+    }
+
+    /// Names the advice for a user who needs every request to succeed while a node is down, if `recommended` fails some.
+    fn alternative_for_a_lost_node(&self, recommended: &Measurement) -> String {
+        if recommended.survives.reads.min(recommended.survives.writes) >= Loss::Node {
+            return String::new();
+        }
+
+        let mut stricter = self.requirements;
+        for loss in [&mut stricter.survives.data, &mut stricter.survives.reads, &mut stricter.survives.writes] {
+            *loss = Loss::Node.max(*loss);
+        }
+        let alternative = match self.recommend(&stricter) {
+            Some(other) => {
+                format!("use {}, with a mean of {}", other.setting, time(other.mean_ms.map(|mean| mean.value)))
+            }
+            None => "relax another requirement or measure other settings".to_owned(),
+        };
+        paragraph(&format!(
+            "This setting fails requests while one node is down, even for a restart. To avoid that (--survive node), \
+             {alternative}."
+        ))
+    }
+}
+
+fn paragraph(text: &str) -> String {
+    OutputStyle::stdout().wrapped(text, 0) + "\n"
+}
+
+/// Replaces the results of each region that was down by those from while it was up, and returns these regions.
+fn exclude_outages(settings: &mut [Measurement]) -> Vec<RegionName> {
+    let mut names = Vec::new();
+    for measured in settings.iter_mut().flat_map(|measured| &mut measured.by_region) {
+        let Some(while_up) = measured.while_up else { continue };
+        measured.results = while_up;
+        if !names.contains(&measured.region) {
+            names.push(measured.region.clone());
+        }
+    }
+    names
+}

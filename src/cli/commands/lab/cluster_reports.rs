@@ -1,0 +1,90 @@
+//! Collects the figures that the nodes of a running cluster keep about themselves and one bucket.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::cli::support::args::AdminArgs;
+use crate::cli::support::connect::{admin_client, client, member_clients};
+use crate::cli::support::output::{Failure, note};
+use crate::cli::support::series::Series;
+use crate::client::Client;
+use crate::kv::admin::{BucketDetails, RegionsView};
+use crate::kv::usage::{BucketStatistics, HotView};
+use crate::platform::env::join::join_all;
+use crate::protocol::types::Bucket;
+
+/// Minimum timeout of a request that a node passes on to every member.
+const MIN_TIMEOUT: Duration = Duration::from_secs(3);
+const HOT_KEYS: u8 = 100;
+
+pub(super) struct ClusterReports {
+    pub(super) bucket: BucketDetails,
+    /// The number of members in each region, including those that are down.
+    pub(super) regions: BTreeMap<String, usize>,
+    /// `None` if the bucket has neither keys nor recent requests, or the nodes report no statistics.
+    pub(super) statistics: Option<BucketStatistics>,
+    pub(super) hot: Option<HotView>,
+    /// The members whose admin address responded.
+    pub(super) members: Vec<MemberReport>,
+}
+
+pub(super) struct MemberReport {
+    pub(super) region: String,
+    /// The heartbeat round trip to each region that has a live peer.
+    pub(super) round_trips: BTreeMap<String, Duration>,
+    /// The mean time of a commit since the member started.
+    pub(super) commit_time: Option<Duration>,
+    /// The bucket's requests that the member has received since it started.
+    pub(super) requests: f64,
+}
+
+impl ClusterReports {
+    /// Fails only without the bucket's settings or the list of members.
+    pub(super) async fn fetch(args: &AdminArgs, bucket: &Bucket) -> Result<Self, Failure> {
+        let node = client(&args.connection, |_| {})?;
+        let timeout = args.connection.timeout.max(MIN_TIMEOUT);
+        let details = node.bucket_details(bucket, timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+        let status = admin_client(args)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
+
+        let mut regions = BTreeMap::new();
+        for member in status.members {
+            *regions.entry(member.region).or_default() += 1;
+        }
+
+        let statistics = match node.bucket_statistics(timeout).await {
+            Ok(mut list) => list.statistics.remove(bucket.as_str()),
+            Err(error) => {
+                note(&format!("note: cannot read the bucket's statistics: {}", error.detail));
+                None
+            }
+        };
+        let hot = node.hot(Some(bucket), HOT_KEYS, timeout).await.ok();
+
+        let clients = member_clients(args).await?;
+        let members = join_all(clients.iter().map(|(_, client)| MemberReport::fetch(client, bucket))).await;
+        let silent = clients.iter().zip(&members).filter(|(_, report)| report.is_none());
+        let silent: Vec<&str> = silent.map(|((name, _), _)| name.as_str()).collect();
+        if !silent.is_empty() {
+            note(&format!("note: cannot query the admin address of {}", silent.join(", ")));
+        }
+
+        Ok(Self { bucket: details, regions, statistics, hot, members: members.into_iter().flatten().collect() })
+    }
+}
+
+impl MemberReport {
+    async fn fetch(client: &Client, bucket: &Bucket) -> Option<Self> {
+        let RegionsView { region, regions, .. } = client.regions().await.ok()?;
+        let series = Series::parse(&client.metrics().await.ok()?);
+
+        let round_trips = regions.into_iter().filter_map(|to| Some((to.name, Duration::from_micros(to.rtt_us?))));
+        let commits = |part| series.sum(&format!("quorate_commit_duration_seconds_{part}"), &[]).unwrap_or(0.0);
+        let requests = |name| series.sum(name, &[("bucket", bucket.as_str())]).unwrap_or(0.0);
+        Some(Self {
+            region,
+            round_trips: round_trips.collect(),
+            commit_time: Duration::try_from_secs_f64(commits("sum") / commits("count")).ok(),
+            requests: requests("quorate_bucket_reads_total") + requests("quorate_bucket_writes_total"),
+        })
+    }
+}

@@ -1,0 +1,161 @@
+//! The lab on a running cluster of two uneven regions: `quorate lab tune`, and the requests of `lab run --endpoint`.
+
+use serde_json::{Value, json};
+
+use crate::faults::{expect_exit, run, until};
+use crate::lab::{Lab, number};
+use crate::support::cpu;
+use crate::support::dev::json;
+use crate::support::ports::free_base;
+use crate::support::process::{Process, quorate, stderr, stdout};
+
+struct Cluster {
+    _process: Process,
+    base: u16,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        let base = free_base();
+        let dev = quorate(["dev", "--regions=eu=3,us=2", "--wan=40ms", "--base-port", &base.to_string()]);
+        Self { _process: Process::start(dev, "quorate where"), base }
+    }
+
+    fn endpoints(&self) -> String {
+        (0..5).map(|node| format!("http://127.0.0.1:{}", self.base + 10 * node)).collect::<Vec<_>>().join(",")
+    }
+
+    /// Sums the series of all nodes that start with `prefix`.
+    fn metric(&self, prefix: &str) -> f64 {
+        let scrape = |node: u16| {
+            let url = format!("http://127.0.0.1:{}/metrics", self.base + 10 * node + 1);
+            stdout(&std::process::Command::new("curl").args(["-sf", "--noproxy", "*", &url]).output().unwrap())
+        };
+        let text: String = (0..5).map(scrape).collect();
+        let samples = text.lines().filter(|line| line.starts_with(prefix));
+        samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    }
+
+    /// Returns the reads at each level that `send` causes for each write.
+    fn reads_per_write(&self, send: impl FnOnce()) -> [f64; 2] {
+        let prefixes = [
+            "quorate_writes_total",
+            "quorate_reads_total{level=\"quorum\"",
+            "quorate_reads_total{level=\"local_quorum\"",
+        ];
+        let before = prefixes.map(|prefix| self.metric(prefix));
+        send();
+
+        let [writes, quorum, local] = [0, 1, 2].map(|index| self.metric(prefixes[index]) - before[index]);
+        [quorum / writes, local / writes].map(f64::round)
+    }
+
+    fn tune(&self, lab: &Lab, code: i32, flags: &str) -> std::process::Output {
+        lab.expect(code, &format!("tune {flags} --timeout 10s --endpoint http://127.0.0.1:{}", self.base))
+    }
+}
+
+fn input<'a>(answer: &'a Value, name: &str) -> (&'a str, &'a str) {
+    let row = answer["inputs"].as_array().unwrap().iter().find(|row| row["name"] == name).unwrap();
+    (row["value"].as_str().unwrap(), row["source"].as_str().unwrap())
+}
+
+#[test]
+fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
+    let _cpu = cpu::shared_blocking();
+    let cluster = Cluster::start();
+    let us = cluster.base + 30;
+    for request in 0..40 {
+        let verb: &[&str] = if request % 10 == 0 { &["put", "orders", "k", "v"] } else { &["get", "orders", "k"] };
+        expect_exit(0, us, &[verb, &["--timeout", "10s"]].concat());
+    }
+    until("the metrics have all requests", || {
+        let counted = cluster.metric("quorate_bucket_reads_total{bucket=\"orders\"");
+        if counted >= 40.0 { Ok(()) } else { Err(counted.to_string()) }
+    });
+
+    let lab = Lab::new("");
+    let requests = || cluster.metric("quorate_reads_total") + cluster.metric("quorate_writes_total");
+    let before = requests();
+    let flags = "orders -r local_one -w each_quorum --duration 3s --value-size 50B";
+    let answer = json(&cluster.tune(&lab, 0, &format!("{flags} -o json")));
+    assert_eq!(requests(), before);
+
+    for (name, expected) in [
+        ("regions", ("eu=3,us=2", "cluster")),
+        ("setting", ("N=3+2 R=quorum W=quorum", "cluster")),
+        ("clients", ("us=100%", "cluster")),
+        ("reads", ("90%", "cluster")),
+        ("value-size", ("50B", "flag")),
+    ] {
+        assert_eq!(input(&answer, name), expected, "{name}");
+    }
+    assert!(["delay", "wan", "flush"].iter().all(|name| input(&answer, name).1 == "cluster"), "{answer}");
+    let spec = lab.file("run-spec.toml");
+    assert!(spec.contains(&format!("wan = \"{}\"", input(&answer, "wan").0)), "{spec}");
+
+    // The faster setting would fail writes while a node is down, which the current one does not.
+    assert_eq!(answer["current"]["reasons"], json!([]));
+    assert_eq!(answer["recommended"], answer["current"]["setting"]);
+    assert!(stdout(&cluster.tune(&lab, 0, flags)).contains("Keep N=3+2 R=quorum W=quorum for bucket orders"));
+
+    let text = stdout(&cluster.tune(&lab, 0, &format!("{flags} --writes-survive nothing")));
+    assert!(text.lines().any(|line| line.starts_with("current ") && line.contains("R=quorum W=quorum")), "{text}");
+    let command = text.lines().find_map(|line| line.trim().strip_prefix("quorate bucket set orders ")).unwrap();
+    assert_eq!(command, "r=local_one w=each_quorum sloppy=false");
+}
+
+#[test]
+fn tune_names_its_defaults_and_works_while_a_region_is_down() {
+    let _cpu = cpu::shared_blocking();
+    let cluster = Cluster::start();
+    let lab = Lab::new("");
+    for (bucket, setting, reason) in [("locks", "mode=linearizable", "majority"), ("pages", "role=cache", "cache")] {
+        expect_exit(0, cluster.base, &["bucket", "set", bucket, setting, "ttl=1m", "--timeout", "30s"]);
+        assert!(stderr(&cluster.tune(&lab, 2, bucket)).contains(reason), "{bucket}");
+    }
+
+    expect_exit(0, cluster.base, &["bucket", "set", "idle", "mode=lww", "regions.us=1", "--timeout", "30s"]);
+    for node in ["n4", "n5"] {
+        expect_exit(0, cluster.base, &["fault", "kill", node]);
+    }
+    until("us is down", || {
+        let regions = stdout(&run(cluster.base, &["regions"]));
+        if regions.contains("0/2") { Ok(()) } else { Err(regions) }
+    });
+
+    let output = cluster.tune(&lab, 0, "idle -r quorum -w quorum --duration 1s -o json");
+    assert!(stderr(&output).contains("n4, n5"), "{}", stderr(&output));
+    let answer = json(&output);
+    assert_eq!(answer["recommended"]["n_by_region"], json!([3, 1]));
+    for (name, expected) in [
+        ("kind", ("lww", "cluster")),
+        ("wan", ("eu:us=80ms", "default")),
+        ("clients", ("eu,us", "default")),
+        ("reads", ("70%", "default")),
+    ] {
+        assert_eq!(input(&answer, name), expected, "{name}");
+    }
+}
+
+#[test]
+fn the_lab_sends_the_requests_of_a_shipped_client_to_uneven_regions() {
+    let _cpu = cpu::shared_blocking();
+    let cluster = Cluster::start();
+    let lab = Lab::new("");
+    let levels = "-r quorum -w local_quorum --timeout 10s";
+    let line = format!(
+        "run {levels} --duration 1s --rate 20 --reads 0% --keys 5 --probes 0 --endpoint {}",
+        cluster.endpoints()
+    );
+
+    let put: Vec<_> = "put b k v".split(' ').chain(levels.split(' ')).collect();
+    let of_client = cluster.reads_per_write(|| drop(expect_exit(0, cluster.base, &put)));
+    assert_eq!(of_client, [1.0, 1.0]);
+    assert_eq!(cluster.reads_per_write(|| drop(lab.expect(0, &line))), of_client);
+    assert_eq!(cluster.reads_per_write(|| drop(lab.expect(0, &format!("{line} --raw-http")))), [0.0, 0.0]);
+
+    let measured = json(&lab.expect(0, &format!("{line} -n eu=2,us=1 --kind counter -o json")));
+    assert_eq!(measured["settings"][0]["n_by_region"], json!([2, 1]));
+    assert!(number(&measured, "/settings/0/availability/writes/count") > 0.0, "{measured}");
+}
