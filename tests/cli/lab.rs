@@ -99,8 +99,8 @@ fn only_overlapping_quorums_prevent_stale_reads_under_faults() {
 #[test]
 fn latency_follows_from_the_delays() {
     let spec = "faults = [{ kind = 'slow', node = 3, at = '0s', for = '1s', by = '30ms' }]";
-    let settings =
-        Lab::new(spec).settings("run spec.toml -r 1 --raw-http --delay 10ms --flush 0s --duration 1s --rate 200 --probes 0");
+    let settings = Lab::new(spec)
+        .settings("run spec.toml -r 1 --raw-http --delay 10ms --flush 0s --duration 1s --rate 200 --probes 0");
     let medians: Vec<f64> = settings.iter().map(|setting| number(setting, "/write_ms/50").round()).collect();
     assert_eq!(medians, [0.0, 20.0, 80.0]);
 }

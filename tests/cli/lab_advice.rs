@@ -37,7 +37,7 @@ fn one_command_answers_the_question_of_the_guide() {
     let answer = advice(&lab, &format!("{UNEVEN} --reads 90% --stale 0.1%"));
     assert_eq!(
         answer["instructions"]["bucket"],
-        "quorate bucket set BUCKET n=3 r=local_one w=each_quorum sloppy=false"
+        "quorate bucket set BUCKET n=3 regions.us=2 r=local_one w=each_quorum sloppy=false"
     );
     assert_eq!(answer["recommended"]["n_by_region"], json!([3, 2]));
     assert_eq!(answer["survives"], json!({"data": "region", "reads": "region", "writes": "nothing"}));
@@ -48,6 +48,7 @@ fn one_command_answers_the_question_of_the_guide() {
     assert_eq!(recommended(&lab, "--stale 0.1% --survive node"), "quorum quorum");
     lab.expect(1, "advise --stale 0.1% --survive region");
 
+    assert!(stderr(&lab.expect(2, "advise --regions eu=3,us=2 --stale 0.1%")).contains("--wan: must give"));
     assert!(stderr(&lab.expect(2, "advise --reads 50% --stale 0.1%")).contains("add --regions or --nodes"));
 }
 
@@ -64,8 +65,9 @@ fn each_region_has_its_own_number_of_replicas() {
     }
     assert_eq!(lab.settings("run lab-results/run-spec.toml"), simulated);
 
-    let command = &advice(&lab, "--p99 1s --data-survives nothing")["instructions"]["bucket"];
-    assert!(command.as_str().unwrap().contains(" n="), "{command}");
+    let question = "--regions eu=3,us=2,ap=1 --wan 40ms -n eu=3,us=2,ap=0 --kind lww -r quorum -w quorum --duration 1s";
+    let command = &advice(&lab, &format!("{question} --stale 0%"))["instructions"]["bucket"];
+    assert!(command.as_str().unwrap().contains(" mode=lww n=3 regions.us=2 regions.ap=0 "), "{command}");
 }
 
 #[test]
@@ -116,7 +118,7 @@ fn advice_keeps_acknowledged_writes_unless_told_otherwise() {
 
     assert!(chosen("")[2] >= 2.0, "two disks must have each write");
     assert_eq!(chosen("--survive node"), [3.0, 2.0, 2.0]);
-    assert_eq!(chosen("--writes-survive node --data-survives nothing --write-p99 1s")[0], 3.0);
+    assert_eq!(chosen("--writes-survive node")[0], 3.0);
 
     let answer = advice(&lab, "--stale 0%");
     let single = answer["rejected"].as_array().unwrap().iter().find(|rejected| rejected["setting"]["n"] == 1).unwrap();
@@ -157,7 +159,7 @@ fn a_write_takes_the_round_trips_of_the_clients_for_its_kind_of_bucket() {
         ("-r local_one -w each_quorum --kind lww --raw-http", 1.0),
         ("-r local_one -w each_quorum --kind counter", 2.0),
     ] {
-        let setting = &lab.settings(&format!("run --regions eu=2,us=2 --wan 40ms {EXACT} --probes 0 {flags}"))[0];
+        let setting = &lab.settings(&format!("run {UNEVEN} -n 2 {EXACT} --probes 0 {flags}"))[0];
         assert_eq!(round_trips(setting, "write"), [expected; 2], "{flags}");
     }
 }
@@ -189,5 +191,5 @@ fn the_spec_and_results_of_release_0_7_0_still_load() {
     assert!(answer["conditions"].as_str().unwrap().contains("as with raw HTTP"), "{answer}");
 
     let mismatched = Lab::new(&results.replace("\"regions\":2", "\"regions\":3"));
-    assert!(stderr(&mismatched.expect(2, "advise spec.toml --stale 0%")).contains("other regions than the spec"));
+    assert!(stderr(&mismatched.expect(2, "advise spec.toml --stale 0%")).contains("the spec has no setting N=2x3"));
 }

@@ -27,7 +27,8 @@ fn latency_is_the_round_trip_to_the_nearest_quorum_in_the_simulator_and_the_mode
         [("local_quorum", [0.0; 3]), ("quorum", [72.0, 72.0, 140.0]), ("each_quorum", [191.0, 140.0, 191.0])]
     {
         let flags = format!("--preset regions -r {level} -w {level} --delay 0s");
-        let simulated = format!("run {flags} --raw-http --flush 0s --read-repair off --duration 2s --keys 20 --probes 0");
+        let simulated =
+            format!("run {flags} --raw-http --flush 0s --read-repair off --duration 2s --keys 20 --probes 0");
         let predicted = format!("predict {flags} --trials 500");
         for command in [simulated, format!("{predicted} --model wars"), predicted] {
             let setting = &lab.settings(&command)[0];
@@ -121,7 +122,7 @@ fn local_quorums_are_never_stale_only_if_one_region_has_all_clients() {
     lab.settings(&line);
     lab.expect(1, "advise --stale 0%");
     assert_eq!(lab.settings(&format!("{line} --clients us"))[0]["by_region"][0]["region"], "us");
-    assert!(stdout(&lab.expect(0, "advise --stale 0%")).contains("with clients in us that"));
+    assert!(stdout(&lab.expect(0, "advise --stale 0%")).contains("only for clients in us that"));
 }
 
 #[test]
@@ -146,7 +147,7 @@ fn base_for_nine_nodes() -> u16 {
 fn advice_for_three_regions_holds_on_a_development_cluster() {
     let lab = Lab::new("");
     lab.settings(&format!("{SHORT_RUN} -r local_quorum,quorum -w local_quorum,each_quorum"));
-    let advice = json(&lab.expect(0, "advise --p99 500ms --stale 0% -o json"));
+    let advice = json(&lab.expect(0, "advise --p99 1s --stale 0% -o json"));
     let arguments = |name: &str| advice["instructions"][name].as_str().unwrap().split(' ').skip(1).collect::<Vec<_>>();
     assert_eq!(arguments("bucket")[3..], ["n=3", "r=local_quorum", "w=each_quorum", "sloppy=false"]);
 

@@ -103,6 +103,24 @@ fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
     assert!(text.lines().any(|line| line.starts_with("current ") && line.contains("R=quorum W=quorum")), "{text}");
     let command = text.lines().find_map(|line| line.trim().strip_prefix("quorate bucket set orders ")).unwrap();
     assert_eq!(command, "r=local_one w=each_quorum sloppy=false");
+
+    // One request from another region rules out the levels that are fresh only within a region.
+    let local = "orders -r local_one -w local_quorum --survive nothing --duration 1s -o json";
+    assert_eq!(json(&cluster.tune(&lab, 0, local))["recommended"]["r"], "local_one");
+    expect_exit(0, cluster.base, &["get", "orders", "k", "--timeout", "10s"]);
+    until("eu has clients", || match json(&cluster.tune(&lab, 0, local)) {
+        answer if answer["recommended"]["r"] == "quorum" => Ok(()),
+        answer => Err(answer.to_string()),
+    });
+
+    // So does a member that may have had such requests.
+    expect_exit(0, us, &["put", "carts", "k", "v", "--timeout", "10s"]);
+    expect_exit(0, cluster.base, &["fault", "kill", "n3"]);
+    until("the clients in eu are unknown", || {
+        let answer = json(&cluster.tune(&lab, 0, &local.replace("orders", "carts")));
+        let is_safe = answer["recommended"]["r"] == "quorum" && input(&answer, "clients").0.starts_with("eu=");
+        if is_safe && input(&answer, "clients").1 == "default" { Ok(()) } else { Err(answer.to_string()) }
+    });
 }
 
 #[test]
@@ -114,6 +132,14 @@ fn tune_names_its_defaults_and_works_while_a_region_is_down() {
         expect_exit(0, cluster.base, &["bucket", "set", bucket, setting, "ttl=1m", "--timeout", "30s"]);
         assert!(stderr(&cluster.tune(&lab, 2, bucket)).contains(reason), "{bucket}");
     }
+
+    assert!(stderr(&cluster.tune(&lab, 3, "misspelt")).contains("no settings, keys or recent requests"));
+
+    // Local levels cannot serve the clients of an excluded region. `--survive` lowers no requirement.
+    expect_exit(0, cluster.base, &["bucket", "set", "users", "regions.us=0", "--timeout", "30s"]);
+    let answer = json(&cluster.tune(&lab, 0, "users --duration 200ms --survive disk -o json"));
+    assert_eq!(answer["recommended"]["n_by_region"], json!([3, 0]));
+    assert!(answer["requirements"].as_str().unwrap().contains("--writes-survive node"), "{answer}");
 
     expect_exit(0, cluster.base, &["bucket", "set", "idle", "mode=lww", "regions.us=1", "--timeout", "30s"]);
     for node in ["n4", "n5"] {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
 use super::spec::{Overlap, QuorumSetting, RegionName, Spec, Survival, Switch, Time};
@@ -44,9 +45,12 @@ impl Results {
     /// Parses the `results.json` of any release.
     pub(crate) fn from_json(text: &str) -> Result<Self, serde_json::Error> {
         let mut results: Self = serde_json::from_str(text)?;
-        let regions = results.spec.region_sizes().len();
-        if results.settings.iter().any(|measured| measured.setting.replicas.regions() != regions) {
-            return Err(serde::de::Error::custom("a setting has other regions than the spec"));
+        results.spec.is_existing_cluster = results.engine == Engine::Endpoint;
+        results.spec.check().map_err(serde_json::Error::custom)?;
+
+        let possible = results.spec.settings();
+        if let Some(other) = results.settings.iter().find(|measured| !possible.contains(&measured.setting)) {
+            return Err(serde_json::Error::custom(format!("the spec has no setting {}", other.setting)));
         }
 
         // Releases before 0.8.0 sent raw HTTP and recorded no mean.
@@ -112,8 +116,8 @@ impl Results {
         match self.engine {
             Engine::Sim => format!(
                 "These results are simulated: every disk flush takes {}, and CPU work, disk reads and HTTP take no \
-                 time. Real latency can be several milliseconds higher. Confirm it with `quorate lab run --engine \
-                 real` or `--endpoint`.",
+                 time. Real latency can be several milliseconds higher. To confirm it, pass the saved run-spec.toml to \
+                 `quorate lab run` with `--engine real` or `--endpoint`.",
                 self.simulated_flush.unwrap_or(Time(std::time::Duration::ZERO))
             ),
             Engine::Real => "These nodes shared one process and one disk, and had no HTTP listener. Confirm the \

@@ -14,6 +14,10 @@ use crate::cli::lab::spec::{Loss, RegionName, list_names};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
 
+/// The least by which a new setting must lower a bucket's mean latency. The simulator's inputs are no more exact.
+const MIN_GAIN_MS: f64 = 0.2;
+const MIN_GAIN_SHARE: f64 = 0.1;
+
 /// The results of a run, judged by requirements.
 pub(super) struct Advice {
     /// Its settings are sorted by mean latency.
@@ -71,10 +75,16 @@ impl Advice {
         let qualifying = self.qualifying(requirements);
         let fastest = *qualifying.first()?;
 
-        let current = self.current().map(|measured| measured.setting);
+        let is_current = |measured: &&Measurement| self.current().is_some_and(|now| now.setting == measured.setting);
+        if let Some(current) = qualifying.iter().copied().find(is_current)
+            && !is_worth_a_change(fastest, current)
+        {
+            return Some(current);
+        }
+
         let cost = |measured: &Measurement| {
-            let is_change = current != Some(measured.setting);
-            (is_change, !measured.is_never_stale(), measured.stale.share.unwrap_or(1.0), Reverse(measured.survives))
+            let stale = measured.stale.share.unwrap_or(1.0);
+            (!serves_without_a_node(measured), !measured.is_never_stale(), stale, Reverse(measured.survives))
         };
         let tied = qualifying.into_iter().filter(|measured| !fastest.is_faster_than(measured));
         tied.reduce(|best, other| if cost(other) < cost(best) { other } else { best })
@@ -129,7 +139,9 @@ impl Advice {
 
         let heading = match (&self.bucket, self.current()) {
             (Some(bucket), Some(current)) if current.setting == measured.setting => {
-                format!("Keep {} for bucket {}.\n", measured.setting, bucket.name)
+                let conditions: String =
+                    self.instructions(measured).conditions.iter().map(|text| paragraph(text)).collect();
+                format!("Keep {} for bucket {}.\n{conditions}", measured.setting, bucket.name)
             }
             _ => format!("Use {}:\n{}", measured.setting, self.instructions(measured)),
         };
@@ -178,7 +190,7 @@ impl Advice {
 
     /// Names the advice for a user who needs every request to succeed while a node is down, if `recommended` fails some.
     fn alternative_for_a_lost_node(&self, recommended: &Measurement) -> String {
-        if recommended.survives.reads.min(recommended.survives.writes) >= Loss::Node {
+        if serves_without_a_node(recommended) {
             return String::new();
         }
 
@@ -193,10 +205,20 @@ impl Advice {
             None => "relax another requirement or measure other settings".to_owned(),
         };
         paragraph(&format!(
-            "This setting fails requests while one node is down, even for a restart. To avoid that (--survive node), \
+            "This setting can fail requests while one node is down, even for a restart. To avoid that (--survive node), \
              {alternative}."
         ))
     }
+}
+
+/// Returns whether a setting is enough faster than a bucket's current one.
+fn is_worth_a_change(fastest: &Measurement, current: &Measurement) -> bool {
+    let Some((new, old)) = fastest.mean_ms.zip(current.mean_ms) else { return fastest.mean_ms.is_some() };
+    fastest.is_faster_than(current) && old.value - new.value >= MIN_GAIN_MS.max(MIN_GAIN_SHARE * old.value)
+}
+
+fn serves_without_a_node(measured: &Measurement) -> bool {
+    measured.survives.reads.min(measured.survives.writes) >= Loss::Node
 }
 
 fn paragraph(text: &str) -> String {

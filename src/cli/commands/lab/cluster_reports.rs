@@ -5,17 +5,21 @@ use std::time::Duration;
 
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_client, client, member_clients};
-use crate::cli::support::output::{Failure, note};
+use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::series::Series;
 use crate::client::Client;
-use crate::kv::admin::{BucketDetails, RegionsView};
+use crate::kv::admin::BucketDetails;
 use crate::kv::usage::{BucketStatistics, HotView};
+use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::protocol::types::Bucket;
 
 /// Minimum timeout of a request that a node passes on to every member.
 const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 const HOT_KEYS: u8 = 100;
+/// A node reports only its latest heartbeats, which a busy moment delays, so the shortest of several readings is used.
+const ROUND_TRIP_READINGS: usize = 5;
+const READING_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) struct ClusterReports {
     pub(super) bucket: BucketDetails,
@@ -30,7 +34,7 @@ pub(super) struct ClusterReports {
 
 pub(super) struct MemberReport {
     pub(super) region: String,
-    /// The heartbeat round trip to each region that has a live peer.
+    /// The shortest heartbeat round trip to each region that has a live peer.
     pub(super) round_trips: BTreeMap<String, Duration>,
     /// The mean time of a commit since the member started.
     pub(super) commit_time: Option<Duration>,
@@ -52,7 +56,14 @@ impl ClusterReports {
         }
 
         let statistics = match node.bucket_statistics(timeout).await {
-            Ok(mut list) => list.statistics.remove(bucket.as_str()),
+            Ok(mut list) => {
+                let statistics = list.statistics.remove(bucket.as_str());
+                if statistics.is_none() && !details.view.configured && list.incomplete.is_empty() {
+                    let text = format!("bucket {bucket} has no settings, keys or recent requests");
+                    return Err(Failure::new(Exit::NotFound, text, "check its name with `quorate bucket list`"));
+                }
+                statistics
+            }
             Err(error) => {
                 note(&format!("note: cannot read the bucket's statistics: {}", error.detail));
                 None
@@ -74,15 +85,27 @@ impl ClusterReports {
 
 impl MemberReport {
     async fn fetch(client: &Client, bucket: &Bucket) -> Option<Self> {
-        let RegionsView { region, regions, .. } = client.regions().await.ok()?;
         let series = Series::parse(&client.metrics().await.ok()?);
 
-        let round_trips = regions.into_iter().filter_map(|to| Some((to.name, Duration::from_micros(to.rtt_us?))));
+        let mut region = String::new();
+        let mut round_trips = BTreeMap::new();
+        for reading in 0..ROUND_TRIP_READINGS {
+            if reading > 0 {
+                Env::real().clock.sleep(READING_INTERVAL).await;
+            }
+            let view = client.regions().await.ok()?;
+            region = view.region;
+            for (to, micros) in view.regions.into_iter().filter_map(|to| Some((to.name, to.rtt_us?))) {
+                let shortest = round_trips.entry(to).or_insert(Duration::MAX);
+                *shortest = Duration::from_micros(micros).min(*shortest);
+            }
+        }
+
         let commits = |part| series.sum(&format!("quorate_commit_duration_seconds_{part}"), &[]).unwrap_or(0.0);
         let requests = |name| series.sum(name, &[("bucket", bucket.as_str())]).unwrap_or(0.0);
         Some(Self {
             region,
-            round_trips: round_trips.collect(),
+            round_trips,
             commit_time: Duration::try_from_secs_f64(commits("sum") / commits("count")).ok(),
             requests: requests("quorate_bucket_reads_total") + requests("quorate_bucket_writes_total"),
         })

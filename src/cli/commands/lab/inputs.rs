@@ -13,7 +13,7 @@ use crate::cli::lab::report::format::percent;
 use crate::cli::lab::report::tables::Table;
 use crate::cli::lab::spec::{
     ClientRegion, KeyDistribution, Kind, MAX_NODES, MAX_ROUND_TRIP, QuorumSetting, ReadRepair, RegionName, Replicas,
-    RoundTrips, Share, Size, Spec, Switch, Time, Topology,
+    RoundTrips, Share, Size, Spec, Survival, Switch, Time, Topology, list_names,
 };
 use crate::cli::support::output::{Exit, Failure};
 use crate::kv::admin::BucketView;
@@ -24,8 +24,6 @@ const MAX_REGION_NODES: usize = 16;
 const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(80);
 /// The spread of a link's delays around their median, which is all that the nodes report.
 const DELAY_SIGMA: f64 = 0.4;
-/// A region with a smaller share of the requests has no clients. An operator's commands stay below it.
-const MIN_CLIENT_PERCENT: f64 = 1.0;
 /// The size of a value matters to the simulator only up to that at which regions use a relay.
 const VALUE_SIZES: (u64, u64) = (8, 4096);
 
@@ -71,10 +69,21 @@ impl Inputs {
 
     /// Returns the bucket's setting, unless the lab cannot measure it with the spec's clients.
     pub(super) fn current_setting(&self, reports: &ClusterReports) -> Option<QuorumSetting> {
-        let BucketView { r, w, sloppy, .. } = &reports.bucket.view;
-        let level = |text: &str| self.spec.resolve(text.parse().ok()?, self.replicas);
+        let view = &reports.bucket.view;
+        self.setting_with(&view.r, &view.w, view.sloppy)
+    }
+
+    /// Returns the losses that the bucket's setting survives. `any` survives at least those of one replica.
+    pub(super) fn current_survival(&self, reports: &ClusterReports) -> Survival {
+        let view = &reports.bucket.view;
+        let setting = self.setting_with(&view.r, if view.w == "any" { "one" } else { &view.w }, view.sloppy);
+        setting.map(|setting| Survival::of(&self.spec, setting)).unwrap_or_default()
+    }
+
+    fn setting_with(&self, r: &str, w: &str, sloppy: bool) -> Option<QuorumSetting> {
         let replicas = self.replicas;
-        Some(QuorumSetting { replicas, r: level(r)?, w: level(w)?, sloppy: *sloppy, read_repair: ReadRepair::Auto })
+        let level = |text: &str| self.spec.resolve(text.parse().ok()?, replicas);
+        Some(QuorumSetting { replicas, r: level(r)?, w: level(w)?, sloppy, read_repair: ReadRepair::Auto })
     }
 
     pub(super) fn render(&self) -> String {
@@ -200,7 +209,7 @@ impl Inputs {
                 format!("{} reads and {} writes in the last {} s", traffic.reads, traffic.writes, traffic.seconds);
             reads = Found::in_cluster(traffic.read_share(), detail);
 
-            let detail = format!("{:.1} a second; the keys are scaled with it", traffic.rate());
+            let detail = format!("scaled from {:.1} a second", traffic.rate());
             rate = Found::in_cluster(simulated_rate, detail);
 
             let detail = match traffic.hottest_share {
@@ -208,8 +217,7 @@ impl Inputs {
                 None => format!("{} keys, of which none is reported as busy", traffic.keys),
             };
             keys = Found::in_cluster(simulated_keys, detail);
-            distribution =
-                Found::in_cluster(KeyDistribution::UNIFORM, "a read meets a write as often as in the bucket");
+            distribution = Found::in_cluster(KeyDistribution::UNIFORM, "the number of keys stands for the skew");
         }
         workload.reads = self.choose("reads", flags.reads, reads);
         workload.rate = self.choose("rate", flags.rate, rate);
@@ -287,33 +295,45 @@ fn round_trips(topology: &Topology, members: &[MemberReport], local: Duration) -
     Found::default(wan, format!("no node reports a round trip for {}", unknown.join(", ")))
 }
 
-/// Finds each region's share of the bucket's requests.
+/// Finds each region's share of the bucket's requests. Levels that are safe for some regions can be wrong for another, so a
+/// region gets at least 1% unless all its members report no request.
 fn client_shares(topology: &Topology, reports: &ClusterReports) -> Found<Vec<ClientRegion>> {
-    let everywhere = topology.names().map(|name| ClientRegion { name: name.clone(), share: None }).collect();
-
-    // A region that is down as a whole would otherwise seem to have no clients.
-    let mut requests = Vec::new();
-    for (name, nodes) in topology.names().zip(reports.regions.values()) {
-        let members: Vec<_> = reports.members.iter().filter(|member| member.region == name.as_str()).collect();
-        if members.is_empty() {
-            return Found::default(everywhere, format!("no node in {name} has reported its requests"));
-        }
-        let mean = members.iter().map(|member| member.requests).sum::<f64>() / members.len() as f64;
-        requests.push((name, mean * *nodes as f64));
+    let reported: f64 = reports.members.iter().map(|member| member.requests).sum();
+    if reported == 0.0 {
+        let everywhere = topology.names().map(|name| ClientRegion { name: name.clone(), share: None });
+        return Found::default(everywhere.collect(), "no node reports a request to the bucket");
     }
+
+    let mut requests = Vec::new();
+    let mut incomplete = Vec::new();
+    for (name, nodes) in topology.names().zip(reports.regions.values()) {
+        let members = || reports.members.iter().filter(|member| member.region == name.as_str());
+        let silent = nodes.saturating_sub(members().count());
+        if silent > 0 {
+            incomplete.push(name);
+        }
+
+        let guessed = silent as f64 * reported / reports.members.len() as f64;
+        requests.push((name, members().map(|member| member.requests).sum::<f64>() + guessed));
+    }
+    requests.retain(|(_, count)| *count > 0.0);
 
     let all: f64 = requests.iter().map(|(_, count)| count).sum();
-    if all == 0.0 {
-        return Found::default(everywhere, "no node reports a request to the bucket");
+    let mut percents: Vec<f64> = requests.iter().map(|(_, count)| (100.0 * count / all).round().max(1.0)).collect();
+    let excess = percents.iter().sum::<f64>() - 100.0;
+    if let Some(largest) = percents.iter_mut().max_by(|a, b| a.total_cmp(b)) {
+        *largest -= excess;
     }
 
-    requests.retain(|(_, count)| 100.0 * count / all >= MIN_CLIENT_PERCENT);
-    let kept: f64 = requests.iter().map(|(_, count)| count).sum();
-    let share = |(name, count): (&RegionName, f64)| ClientRegion {
-        name: name.clone(),
-        share: Some(Share { percent: (100.0 * count / kept).round() }),
+    let share = |((name, _), percent): (&(&RegionName, f64), f64)| ClientRegion {
+        name: (*name).clone(),
+        share: Some(Share { percent }),
     };
-    Found::in_cluster(requests.into_iter().map(share).collect(), "the nodes' requests since they started")
+    let shares = requests.iter().zip(percents).map(share).collect();
+    if incomplete.is_empty() {
+        return Found::in_cluster(shares, "the nodes' requests since they started");
+    }
+    Found::default(shares, format!("a node in {} did not report, and counts as average", list_names(incomplete)))
 }
 
 fn median(times: impl Iterator<Item = Duration>) -> Option<Duration> {

@@ -15,6 +15,8 @@ pub(super) struct ExistingBucket {
     pub(super) replicas: Replicas,
     /// The cluster's only region, if the bucket's settings give it a count of its own.
     pub(super) only_region: Option<RegionName>,
+    /// Whether fallbacks can acknowledge its writes, through sloppy quorums or `w=any`.
+    pub(super) uses_fallbacks: bool,
     /// `None` if the lab cannot measure it.
     pub(super) setting: Option<QuorumSetting>,
     /// The inputs that were read from the cluster, for the JSON output.
@@ -27,7 +29,7 @@ pub(super) struct Instructions {
     /// The command that configures a bucket.
     bucket: String,
     /// Requirements of the result that no bucket setting can meet.
-    conditions: Vec<String>,
+    pub(super) conditions: Vec<String>,
     /// The command that starts a cluster with the measured regions, if `quorate dev` can.
     dev: Option<String>,
 }
@@ -54,15 +56,24 @@ impl Instructions {
             Some(bucket) => (bucket.name.as_str(), changed_replicas(spec, replicas, bucket)),
             None => ("BUCKET", new_bucket(spec, replicas)),
         };
-        let mut dev = None;
-        if bucket.is_none() {
+        if bucket.is_none() || replicas.regions() > 1 {
             conditions.push(describe_regions(spec, setting));
-            if fits_default_cluster && let (Some(regions), Some(wan)) = (&spec.regions, &spec.network.wan) {
-                let fits = regions.nodes() <= Topology::MAX_NODES;
-                dev = fits.then(|| format!("quorate dev --regions={regions} --wan={wan}"));
+        }
+
+        let mut dev = None;
+        if let Some(bucket) = bucket {
+            if !placement.is_empty() {
+                conditions.push("Changing the replicas moves data.".to_owned());
             }
-        } else if !placement.is_empty() {
-            conditions.push("Changing the replicas moves data.".to_owned());
+            if bucket.uses_fallbacks && !sloppy {
+                conditions
+                    .push("Fallbacks then no longer count, so requests fail wherever too few replicas respond.".into());
+            }
+        } else if let (Some(regions), Some(wan)) = (&spec.regions, &spec.network.wan)
+            && fits_default_cluster
+            && regions.nodes() <= Topology::MAX_NODES
+        {
+            dev = Some(format!("quorate dev --regions={regions} --wan={wan}"));
         }
 
         Self { bucket: format!("quorate bucket set {name}{placement} r={r} w={w} sloppy={sloppy}"), conditions, dev }
@@ -104,8 +115,7 @@ fn describe_regions(spec: &Spec, QuorumSetting { replicas, r, w, .. }: QuorumSet
 
     let counts: Vec<_> = spec.named_counts(replicas).map(|(region, count)| format!("{count} in {region}")).collect();
     format!(
-        "This stores {} replicas: {}. It holds for these regions only, with clients in {} that use their own region's \
-         nodes.",
+        "This stores {} replicas: {}. It holds only for clients in {} that use their own region's nodes.",
         replicas.total(),
         counts.join(", "),
         list_names(spec.client_regions().map(|region| &region.name)),

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::runner::{Nodes, measure_and_save};
-use super::spec_args::{CommonArgs, Preset, invalid_spec};
+use super::spec_args::{CommonArgs, Preset};
 use super::workload_args::WorkloadArgs;
 use crate::cli::lab::results::Results;
 use crate::cli::lab::spec::{Share, Spec, Time, Workload};
-use crate::cli::support::output::Failure;
+use crate::cli::support::output::{Exit, Failure};
 
 /// The heading of the simulation's flags in the help.
-pub(super) const HEADING: &str = "Simulation (by default on a LAN, and long enough to confirm --stale)";
+pub(super) const HEADING: &str = "Simulation";
 
 /// Reads that a run needs, times its limit on stale reads. A setting then passes with up to two stale reads.
 const READS_PER_ALLOWED_STALE_READ: f64 = 8.0;
@@ -26,6 +26,19 @@ pub(super) fn base_spec() -> Spec {
     let mut spec = Spec { workload: Workload::default(), name: "advice".into(), ..Preset::Lan.spec() };
     spec.probes.count = Some(0);
     spec
+}
+
+/// Checks a spec that has no file, and names the flag behind an invalid key.
+pub(super) fn check(spec: &Spec) -> Result<(), Failure> {
+    spec.check().map_err(|error| {
+        let flag = match error.key.rsplit('.').next().unwrap_or_default() {
+            _ if error.key.starts_with("faults") => "--fault".to_owned(),
+            "sweep" => "-n, -r and -w".to_owned(),
+            letter @ ("n" | "r" | "w") => format!("-{letter}"),
+            name => format!("--{}", name.replace('_', "-")),
+        };
+        Failure::new(Exit::Usage, format!("{flag}: {}", error.problem), "--help lists the flags")
+    })
 }
 
 /// The flags of such a simulation.
@@ -44,7 +57,7 @@ impl Question {
         if self.workload.duration.is_none() {
             spec.workload.duration = self.duration_for(spec);
         }
-        spec.check().map_err(|error| invalid_spec("", &error))
+        check(spec)
     }
 
     fn duration_for(&self, spec: &Spec) -> Time {

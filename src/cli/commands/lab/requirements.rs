@@ -41,14 +41,19 @@ pub(super) struct RequirementArgs {
 }
 
 impl RequirementArgs {
-    /// Fills in the defaults. Unless a flag says otherwise, a setting must survive `baseline` and keep writes with one
-    /// disk lost.
+    /// Fills in the defaults. A setting must survive `baseline`, and keep writes with one disk lost. `--survive` adds to that,
+    /// unless it is `nothing`.
     pub(super) fn resolve(self, baseline: Survival) -> Requirements {
-        let survives = Survival {
-            data: self.data_survives.or(self.survive).unwrap_or(baseline.data.max(Loss::Disk)),
-            reads: self.reads_survive.or(self.survive).unwrap_or(baseline.reads),
-            writes: self.writes_survive.or(self.survive).unwrap_or(baseline.writes),
+        let required = |flag: Option<Loss>, default: Loss| match (flag, self.survive) {
+            (Some(loss), _) | (None, Some(loss @ Loss::Nothing)) => loss,
+            (None, survive) => default.max(survive.unwrap_or_default()),
         };
+        let survives = Survival {
+            data: required(self.data_survives, baseline.data.max(Loss::Disk)),
+            reads: required(self.reads_survive, baseline.reads),
+            writes: required(self.writes_survive, baseline.writes),
+        };
+
         let Self { stale, availability, p99, read_p99, write_p99, .. } = self;
         Requirements { stale, read_p99: read_p99.or(p99), write_p99: write_p99.or(p99), availability, survives }
     }
@@ -146,6 +151,10 @@ fn too_stale(measured: &Measurement, limit: f64) -> Option<String> {
         return Some(format!("stale {}{place}", percent(share(&stalest))));
     }
 
+    if limit == 0.0 {
+        let cause = if measured.setting.sloppy { "a sloppy quorum" } else { "quorums that do not overlap" };
+        return Some(format!("{cause} can miss a write"));
+    }
     (measured.stale.ci95[1] > limit).then(|| format!("too few reads to confirm stale {}", estimate(measured.stale)))
 }
 

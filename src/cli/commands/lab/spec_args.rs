@@ -86,7 +86,7 @@ impl ClusterArgs {
 #[derive(Args, Debug, Default)]
 pub(super) struct CommonArgs {
     /// Replicas to compare: numbers for each region, where a smaller region stores one on each node, or a count per
-    /// region such as eu=3,us=1. May be repeated. Default: 3.
+    /// region such as eu=3,us=1. May be repeated. Default: 3, or the bucket's in `lab tune`.
     #[arg(short, value_name = "N,...", value_parser = ReplicaChoice::parse_list)]
     n: Vec<ReplicaChoices>,
     /// Read levels to compare: numbers, local_one, local_quorum, quorum, each_quorum or all. Default: 1 to N, or
@@ -104,7 +104,7 @@ pub(super) struct CommonArgs {
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     pub(super) clients: Option<Vec<ClientRegion>>,
     /// One-way delay between nodes: 2ms, 'uniform(1ms, 3ms)', 'lognormal(2ms, 0.5)' or 'pareto(1ms, 3)'. Default:
-    /// 'exp(5ms)'.
+    /// 'exp(5ms)', or that of a LAN in `lab advise`.
     #[arg(long)]
     pub(super) delay: Option<Delay>,
     /// Delay of the messages that replicate a write. Default: the same as --delay.
@@ -157,13 +157,9 @@ impl SpecArgs {
 
     fn invalid(&self, error: &SpecError, line: Option<usize>) -> Failure {
         let location = self.file.as_ref().zip(line).map(|(path, line)| format!("{}:{line}: ", path.display()));
-        invalid_spec(&location.unwrap_or_default(), error)
+        let text = format!("{}{error}", location.unwrap_or_default()).replace(char::is_control, " ");
+        Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
     }
-}
-
-pub(super) fn invalid_spec(location: &str, error: &SpecError) -> Failure {
-    let text = format!("{location}{error}").replace(char::is_control, " ");
-    Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
 }
 
 fn read_spec(path: &Path) -> Result<String, Failure> {

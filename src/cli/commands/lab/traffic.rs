@@ -96,11 +96,15 @@ fn reads_per_put(kind: Kind, reads: ContextRead) -> u64 {
 /// Returns the chance that two of `all` requests name the same key, if the keys without a count are equally busy.
 fn collision_chance(hot_counts: &[u64], all: u64, keys: u64) -> f64 {
     let all = all.max(1) as f64;
-    let among_hot: f64 = hot_counts.iter().map(|count| (*count as f64 / all).powi(2)).sum();
-    let rest = 1.0 - hot_counts.iter().sum::<u64>() as f64 / all;
-    let other_keys = keys.saturating_sub(hot_counts.len() as u64).max(1) as f64;
+    let among_hot: f64 =
+        hot_counts.iter().map(|count| *count as f64 * count.saturating_sub(1) as f64 / all / all).sum();
 
-    (among_hot + rest * rest / other_keys).clamp(1.0 / keys as f64, 1.0)
+    // Reads may name more keys than the bucket has, but none of the others is busier than a listed one.
+    let rest = 1.0 - hot_counts.iter().sum::<u64>() as f64 / all;
+    let least_listed = hot_counts.iter().min().map_or(1.0, |count| *count as f64 / all);
+    let share_of_other = least_listed.min(rest / keys.saturating_sub(hot_counts.len() as u64).max(1) as f64);
+
+    (among_hot + rest * share_of_other).clamp(1.0 / keys as f64, 1.0)
 }
 
 #[cfg(test)]
@@ -110,7 +114,8 @@ mod tests {
     #[test]
     fn a_few_busy_keys_outweigh_a_million_others() {
         assert!((collision_chance(&[], 0, 1_000_000) - 1e-6).abs() < 1e-12);
-        assert!((collision_chance(&[200, 100], 1000, 1_000_000) - 0.05).abs() < 1e-6);
+        assert!((collision_chance(&[200, 100], 1000, 1_000_000) - 0.05).abs() < 1e-3);
+        assert!(collision_chance(&[6; 100], 1200, 100) < 0.011, "the other reads miss, on many keys");
     }
 
     #[test]

@@ -12,12 +12,13 @@ use super::inputs::Inputs;
 use super::instructions::ExistingBucket;
 use super::question::{self, Question};
 use super::requirements::RequirementArgs;
-use super::spec_args::{CommonArgs, invalid_spec};
+use super::spec_args::CommonArgs;
 use super::workload_args::WorkloadArgs;
 use crate::cli::commands::bucket::parse_bucket;
-use crate::cli::lab::spec::{Share, Survival};
+use crate::cli::lab::spec::Share;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::output::{Failure, note, print};
+use crate::protocol::quorum::Level;
 
 pub(super) const HELP: &str = "\
 It reads the regions, round trips, flush times and the bucket's requests of the last minute from the nodes, and sends no
@@ -25,7 +26,7 @@ test load. It prints these inputs, simulates the alternatives to the bucket's se
 advise` does. It changes nothing. A flag replaces an input, and run-spec.toml in --out has all of them.
 
 By default no read may be stale, and a setting must survive whatever the current one does. It keeps the bucket's
-replicas unless you list others with -n.
+setting unless another lowers the mean latency by a tenth, and its replicas unless you list others with -n.
 
 Examples:
   quorate lab tune orders --stale 0.1%
@@ -65,15 +66,24 @@ pub(super) async fn tune(args: TuneArgs) -> Result<(), Failure> {
         Some(setting) => inputs.spec.include(setting),
         None => note("note: the lab cannot measure the bucket's current levels, so it has no comparison"),
     }
-    inputs.spec.check().map_err(|error| invalid_spec("", &error))?;
+    question::check(&inputs.spec)?;
     if format != Some(Format::Json) {
         print(format!("{}\n", inputs.render()).as_bytes())?;
     }
 
-    let baseline = setting.map(|setting| Survival::of(&inputs.spec, setting)).unwrap_or_default();
+    let baseline = inputs.current_survival(&reports);
+    let view = &reports.bucket.view;
+    let uses_fallbacks = view.sloppy || matches!(view.w.parse(), Ok(Level::Any));
     let listed = reports.regions.keys().find(|region| reports.bucket.view.regions.contains_key(*region));
     let only_region = if reports.regions.len() == 1 { listed.and_then(|region| region.parse().ok()) } else { None };
-    let bucket = ExistingBucket { name, replicas: inputs.replicas, only_region, setting, inputs: json!(inputs.rows) };
+    let bucket = ExistingBucket {
+        name,
+        replicas: inputs.replicas,
+        only_region,
+        uses_fallbacks,
+        setting,
+        inputs: json!(inputs.rows),
+    };
 
     let results = question.simulate(inputs.spec).await?;
     Advice::new(results, requirements.resolve(baseline), Some(bucket)).show(format)

@@ -21,7 +21,7 @@ pub(super) struct WorkloadArgs {
     /// passes a context or one_round_trip is as fast.
     #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on")]
     pub(super) raw_http: Option<Switch>,
-    /// Duration of the workload for each setting. Default: 10s.
+    /// Duration of the workload for each setting. Default: 10s, or enough to confirm --stale.
     #[arg(long, value_name = "TIME")]
     pub(super) duration: Option<Time>,
     /// Mean requests per second, sent whether or not earlier ones have completed. Default: 500.

@@ -128,10 +128,9 @@ impl Spec {
         self.regions.iter().flat_map(Topology::names).zip(replicas.counts())
     }
 
-    /// Returns the regions that need a count of their own, because a bucket's `n` alone would give them more replicas.
+    /// Returns the regions with fewer replicas than `n`. A bucket names them, because nodes warn of an `n` that does not fit.
     pub(crate) fn reduced_counts(&self, replicas: Replicas) -> impl Iterator<Item = (&RegionName, usize)> {
-        let sizes = self.named_counts(replicas).zip(self.region_sizes());
-        sizes.filter(move |((_, count), nodes)| *count < usize::from(replicas.n()).min(*nodes)).map(|(named, _)| named)
+        self.named_counts(replicas).filter(move |(_, count)| *count < usize::from(replicas.n()))
     }
 
     /// Returns the settings of a bucket that has the workload's kind and these replicas.

@@ -71,9 +71,11 @@ impl Spec {
             self.sweep.n.push(self.choice_for(replicas));
         }
 
+        let fits = |level: &Level| self.replica_choices().any(|listed| self.resolve(*level, listed).is_some());
+        let default_levels: Vec<Level> = REGIONAL_LEVELS.into_iter().filter(fits).collect();
         for (levels, level) in [(&mut self.sweep.r, r.level()), (&mut self.sweep.w, w.level())] {
             if levels.is_empty() && replicas.regions() > 1 {
-                levels.extend(REGIONAL_LEVELS);
+                levels.extend(&default_levels);
             }
             // In one region, an empty list already stands for every level.
             if !levels.is_empty() && !levels.contains(&level) {
@@ -91,11 +93,13 @@ impl Spec {
 
     /// Returns the shortest value of `n` that gives these replicas.
     pub(crate) fn choice_for(&self, replicas: Replicas) -> ReplicaChoice {
-        match (self.reduced_counts(replicas).next(), replicas.if_uneven()) {
-            (Some(_), Some(counts)) => {
+        let n = replicas.n();
+        let follows_n = |(count, nodes): (usize, usize)| count == nodes.min(n.into());
+        match replicas.if_uneven() {
+            Some(counts) if !replicas.counts().into_iter().zip(self.region_sizes()).all(follows_n) => {
                 ReplicaChoice::ByRegion(self.named_counts(replicas).map(|(name, _)| name.clone()).zip(counts).collect())
             }
-            _ => ReplicaChoice::InEachRegion(replicas.n()),
+            _ => ReplicaChoice::InEachRegion(n),
         }
     }
 
