@@ -87,9 +87,12 @@ pub(super) fn find_columns<'a>(names: &'a [String], header: &[&str]) -> Result<V
             return header.first().filter(|column| column.is_empty()).map(|_| 0);
         }
 
-        let mut similar = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded);
-        let exact = header.iter().position(|column| *column == name);
-        exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
+        if let Some(exact) = header.iter().position(|column| *column == name) {
+            return Some(exact);
+        }
+
+        let similar: Vec<usize> = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded).collect();
+        if let [only] = similar[..] { Some(only) } else { None }
     };
     resolve(names, find)
 }
