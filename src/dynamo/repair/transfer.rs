@@ -14,8 +14,9 @@
 //! transfers; each persists progress together with the data merged before it.
 //!
 //! Limits: four transfers at a time, each with one page of up to 1 MiB in flight, and a shared byte rate. A
-//! transfer rests after each page (see `pacer`). A failed transfer waits for the next round, and low disk space ends
-//! the round. Degraded sources are read last.
+//! transfer rests after each page (see `pacer`). Neither the rate nor the rests apply while a member of a fleet is
+//! stopping. A failed transfer waits for the next round, and low disk space ends the round. Degraded sources are read
+//! last.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -334,7 +335,8 @@ impl Transfers {
                 // A newer layout may need different transfers.
                 return Err(TransferError::NotYet);
             }
-            let max_bytes = if self.inner.worker.is_yielding() { SMALL_PAGE } else { PAGE };
+            let is_paced = !self.is_awaited_by_a_stop();
+            let max_bytes = if is_paced && self.inner.worker.is_yielding() { SMALL_PAGE } else { PAGE };
             // A run has few local keys, so most of an inventory would lie beyond the page.
             let inventory = if loader.is_staging() {
                 Ok(Default::default())
@@ -364,11 +366,12 @@ impl Transfers {
             let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
             let next = self.apply_page(&mut loader, partition, source, layout, after.is_empty(), page).await;
             drop(guard);
-            let weight = (bytes + scanned_bytes).min(FULL_REST_BYTES.into()) as u32;
+            let charged = if is_paced { bytes + scanned_bytes } else { 0 };
+            let weight = charged.min(FULL_REST_BYTES.into()) as u32;
             let worked = env.clock.now().since(began) * weight / FULL_REST_BYTES;
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
             // failed ones, and for inventory objects, which both sides read.
-            let pace = self.inner.rate.pace(bytes + scanned_bytes);
+            let pace = self.inner.rate.pace(charged);
             if next.is_ok() {
                 activity.count_page();
                 activity.hold_back(pace).await;
@@ -386,6 +389,17 @@ impl Transfers {
                 }
             };
         }
+    }
+
+    /// Returns whether a member of a fleet is stopping. It is killed unless the transfers finish in time, including those of
+    /// an earlier change, which its own must wait for.
+    fn is_awaited_by_a_stop(&self) -> bool {
+        let Inner { layout_manager, peers, .. } = &*self.inner;
+        let Some(newest) = layout_manager.newest().filter(|newest| newest.fleet().is_some()) else { return false };
+
+        let up = peers.up();
+        let is_draining = |store| up.is_up(store) && up.get(store).is_some_and(|peer| peer.flags().draining);
+        newest.leaving().next().is_some() || newest.members().iter().any(|member| is_draining(member.store))
     }
 
     /// Loads one page, and saves a checkpoint if it is stored. Also returns the key after which the next page starts.

@@ -9,7 +9,7 @@ use quorate::sim::net::Link;
 use super::checks::{check_caches, check_keys, check_unmarked, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::load::Load;
-use super::{Checked, assert_fails, assert_holds};
+use super::{Checked, assert_fails, assert_holds, run};
 use crate::sloppy::SECOND;
 
 /// Simulated time in which an instance that has nothing to hand over must stop.
@@ -184,4 +184,34 @@ fn full_fleet_scales_in_without_loss_and_scales_out_to_make_room() {
         write_keys(stays, "later", Level::All).await?;
         check_unmarked(fleet)
     });
+}
+
+/// Returns the simulated microseconds in which one of four members hands over 12 MB.
+async fn time_to_stop(fleet: &Fleet, is_busy: bool) -> Checked<u64> {
+    let instances = fleet.found(4).await?;
+    for key in 0..256 {
+        instances[0].store.put(&key.to_string(), vec![0; 64 << 10]).await.map_err(|error| error.to_string())?;
+    }
+
+    // A step's time is that of its messages, because the simulator's CPU and disks take none.
+    let slow = Link { delay_min: SECOND / 20, delay_max: SECOND / 20, ..Link::default() };
+    for other in &instances[..3] {
+        fleet.net.set_link(&other.address, &instances[3].address, Some(slow.clone()));
+    }
+    fleet.time.sleep(20 * SECOND).await;
+    if is_busy {
+        (0..5).for_each(|_| drop(Load::start(fleet)));
+    }
+    fleet.time.sleep(5 * SECOND).await;
+
+    let began = fleet.time.now();
+    Box::pin(instances[3].node.shutdown()).await.map_err(|error| error.to_string())?;
+    Ok(fleet.time.now() - began)
+}
+
+#[test]
+fn hand_over_does_not_yield_to_clients() {
+    let [idle, busy] =
+        [false, true].map(|is_busy| run(Setup::default(), async |fleet| time_to_stop(fleet, is_busy).await));
+    assert!(2 * busy.clone().unwrap() <= 3 * idle.clone().unwrap(), "{busy:?} beside clients, and {idle:?} without");
 }

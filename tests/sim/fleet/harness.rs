@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error_span, info};
 
 use super::Checked;
-use super::network::{Dns, InstanceTransport, SEED_NAME, Traffic};
+use super::network::{Dns, InstanceTransport, MISSING_NAME, SEED_NAME, Traffic};
 use crate::sloppy::SECOND;
 
 /// Half the default of `cluster.remove_after`, to keep the runs short.
@@ -43,6 +43,8 @@ pub(super) struct Setup {
     pub(super) linger: Option<Duration>,
     /// The memory budget.
     pub(super) memory: Option<usize>,
+    /// Adds a seed name that does not exist, and sets whether the fleet may form without it.
+    pub(super) allows_missing_seed: Option<bool>,
 }
 
 impl Default for Setup {
@@ -56,6 +58,7 @@ impl Default for Setup {
             on_data_loss: OnDataLoss::Refuse,
             linger: None,
             memory: None,
+            allows_missing_seed: None,
         }
     }
 }
@@ -71,6 +74,7 @@ pub(super) struct Process {
     /// Tells apart the processes that have had one address.
     pub(super) id: u64,
     pub(super) address: String,
+    pub(super) region: String,
     pub(super) node: Node,
     pub(super) store: BucketHandle,
     pub(super) cache: BucketHandle,
@@ -143,6 +147,8 @@ pub(super) struct Fleet {
     pub(super) entropy: Arc<Entropy>,
     /// The tasks of the network and the clients.
     pub(super) tasks: Tasks,
+    /// The zone of each address that is not in the default one.
+    pub(super) zones: Arc<Mutex<BTreeMap<String, String>>>,
     running: Arc<Mutex<BTreeMap<String, Instance>>>,
     addresses_used: Arc<AtomicU64>,
 }
@@ -159,6 +165,7 @@ impl Fleet {
             traffic: Arc::default(),
             entropy,
             tasks,
+            zones: Arc::default(),
             running: Arc::default(),
             addresses_used: Arc::default(),
         }
@@ -182,6 +189,10 @@ impl Fleet {
         config.node.peer_address = address.to_owned();
         config.node.region = region.to_owned();
         config.node.seeds = vec![SEED_NAME.to_owned()];
+        config.node.seeds.extend(self.setup.allows_missing_seed.map(|_| MISSING_NAME.to_owned()));
+        if let Some(zone) = self.zones.lock().unwrap().get(address) {
+            config.node.zone.clone_from(zone);
+        }
         config.node.bootstrap_expect = self.setup.bootstrap_expect;
         if !self.setup.ephemeral {
             config.node.name = address.to_owned();
@@ -214,6 +225,7 @@ impl Fleet {
         let mut options = NodeOptions::default();
         options.fleet.remove_after = self.setup.remove_after;
         options.fleet.on_data_loss = self.setup.on_data_loss;
+        options.fleet.allow_missing_seeds = self.setup.allows_missing_seed == Some(true);
         let builder = Node::builder().config(self.config(address, region)).options(options);
         let builder = self.setup.memory.into_iter().fold(builder, quorate::Builder::memory);
         let builder = builder.ephemeral(self.setup.ephemeral).env(env).transport(Arc::new(transport));
@@ -221,6 +233,7 @@ impl Fleet {
         let instance = Arc::new(Process {
             id: self.entropy.u64(),
             address: address.to_owned(),
+            region: region.to_owned(),
             store: node.open_bucket("store").unwrap(),
             cache: node.open_bucket("cache").unwrap(),
             node,

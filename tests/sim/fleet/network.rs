@@ -14,7 +14,9 @@ use quorate::transport::messages::{Request, RequestBody};
 use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
 use quorate::types::StoreId;
 
-/// The only seed of every instance.
+/// A name without records.
+pub(super) const MISSING_NAME: &str = "peers.later.internal:7402";
+/// The seed of every instance.
 pub(super) const SEED_NAME: &str = "peers.shop.internal:7402";
 
 /// A wrong result of a lookup.
@@ -91,7 +93,11 @@ pub(super) struct InstanceTransport {
 
 impl InstanceTransport {
     fn lookup(&self, address: &str) -> io::Result<Vec<String>> {
-        if address == SEED_NAME { self.dns.lookup(&self.address) } else { Ok(vec![address.to_owned()]) }
+        match address {
+            SEED_NAME => self.dns.lookup(&self.address),
+            MISSING_NAME => Err(io::Error::other("the name could not be resolved")),
+            _ => Ok(vec![address.to_owned()]),
+        }
     }
 }
 
