@@ -75,10 +75,10 @@ enum Obstacle {
     #[error("{cause}; {missing}")]
     NoMajority { cause: Box<Self>, missing: MissingMajority },
     #[error(
-        "a cut keeps the fleet from admitting this node, and a member has stopped meanwhile; this node serves requests, \
-         but stays unready so that a deploy stops no further members"
+        "a cut keeps the fleet from admitting this node; it serves requests, but stores nothing, and stays unready so that \
+         a deploy does not stop the members that have the data"
     )]
-    GuestDuringDeploy,
+    Guest,
 }
 
 /// The readiness of a serving node.
@@ -205,21 +205,13 @@ impl ReadinessMonitor {
             && !(self.node.cluster_service.has_found_cluster() && self.node.auto_join.get())
     }
 
-    /// Publishes the readiness of a guest that serves.
-    pub(super) fn assess_guest(&self, has_stopping_member: bool) {
-        let mut readiness = self.readiness.lock();
-        if *readiness != Readiness::Ready {
-            *readiness =
-                if has_stopping_member { Readiness::Waiting(Obstacle::GuestDuringDeploy) } else { Readiness::Ready };
-        }
+    /// Publishes that a guest is not ready. A controller stops an old instance for each new one that is.
+    pub(super) fn assess_guest(&self) {
+        *self.readiness.lock() = Readiness::Waiting(Obstacle::Guest);
     }
 
     /// Publishes the readiness of this node, which has just begun to serve, until it is ready.
     pub(crate) async fn run(&self) {
-        if *self.readiness.lock() == Readiness::Ready {
-            // A former guest stays in its load balancer while it copies its data.
-            return;
-        }
         let clock = &self.node.env.clock;
         let serving_since = clock.now();
         let mut logged_at = serving_since;

@@ -1,6 +1,8 @@
 //! A region that is cut off takes on new instances as guests, and keeps the data of the members that stop.
 
+use futures_util::FutureExt as _;
 use quorate::Level;
+use quorate::errors::StopError;
 use quorate::sim::net::CrashKind;
 use serde_json::json;
 
@@ -9,10 +11,14 @@ use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::{Checked, assert_holds};
 use crate::sloppy::SECOND;
 
+fn is_serving(instance: &Instance) -> bool {
+    instance.node.wait_until_serving().now_or_never().is_some()
+}
+
 async fn start_guests(fleet: &Fleet, count: usize, remote: &[Instance]) -> Checked<Vec<Instance>> {
     let guests = fleet.start(count).await;
     fleet.isolate(remote);
-    fleet.until("the guests are ready", || guests.iter().all(|guest| guest.node.is_ready())).await?;
+    fleet.until("the guests serve", || guests.iter().all(|guest| is_serving(guest))).await?;
     Ok(guests)
 }
 
@@ -41,7 +47,7 @@ fn guests_serve_at_once_and_fail_no_request_during_their_admission() {
             fleet.heal();
             for round in 0..20 {
                 let guest = &guests[round % 2];
-                ensure!(guest.node.is_ready(), "a guest has become unready");
+                ensure!(is_serving(guest), "a guest has stopped serving");
                 keys.extend(write_keys(guest, &format!("round-{round}"), Level::LocalQuorum).await?);
                 fleet.time.sleep(SECOND / 10).await;
             }
@@ -104,7 +110,10 @@ fn last_member_of_a_cut_region_fails_to_stop_cleanly() {
         fleet.isolate(&instances[..2]);
         let keys = write_keys(&instances[0], "during", Level::LocalQuorum).await?;
         fleet.stop(&instances[0]).await?;
-        ensure!(fleet.stop(&instances[1]).await.is_err(), "the last copy ended without an error");
+        let stopped = Box::pin(instances[1].node.stop(30 * SECOND)).await;
+        let is_hopeless = matches!(&stopped, Err(StopError::HandOver(error)) if error.timed_out_after.is_none());
+        ensure!(is_hopeless, "the last copy ended with {stopped:?}");
+        fleet.crash(&instances[1..2], CrashKind::Killed).await;
         fleet.settle().await?;
         let read = instances[2].store.get(&keys[0]).await;
         ensure!(is_data_lost(&read), "hidden loss: a read gave {read:?}");
@@ -122,11 +131,38 @@ fn two_members_that_stop_together_during_a_cut_cause_no_loss_when_a_guest_is_adm
         let keys = write_keys(&home[0], "during", Level::LocalQuorum).await?;
         let guest = fleet.start(1).await.remove(0);
         fleet.isolate(remote);
-        fleet.until("the guest is ready", || guest.is_ready()).await?;
+        fleet.until("the guest serves", || is_serving(&guest)).await?;
         fleet.stop_all(&home[1..]).await?;
         fleet.heal();
         fleet.settle().await?;
         check_unmarked(fleet)?;
         check_keys(&guest, &keys, Level::LocalQuorum).await
     });
+}
+
+/// A controller stops an old instance for each new one that is ready.
+#[test]
+fn deploy_during_a_cut_stops_no_member_with_any_surge() {
+    for surge in [1, 3] {
+        assert_holds(Setup::default(), async |fleet| {
+            let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
+            let (home, remote) = instances.split_at(3);
+            fleet.isolate(remote);
+            let keys = write_keys(&home[0], "during", Level::LocalQuorum).await?;
+
+            let guests = fleet.start(surge).await;
+            fleet.isolate(remote);
+            for _ in 0..60 {
+                ensure!(!guests.iter().any(|guest| guest.is_ready()), "an instance without data is ready");
+                fleet.time.sleep(SECOND / 2).await;
+            }
+
+            fleet.heal();
+            fleet.until("the new instances are ready", || guests.iter().all(|guest| guest.is_ready())).await?;
+            fleet.stop_all(&home[..surge]).await?;
+            fleet.settle().await?;
+            check_unmarked(fleet)?;
+            check_keys(&guests[0], &keys, Level::LocalQuorum).await
+        });
+    }
 }

@@ -1,5 +1,6 @@
 //! Runs a plan's buckets in a fleet. An orchestrator replaces one instance, while another fails or a region is cut off.
 
+use futures_util::FutureExt as _;
 use quorate::node::NodeOptions;
 use quorate::sim::net::CrashKind;
 use quorate::{Builder, Level};
@@ -60,10 +61,13 @@ pub(super) async fn operate(run: &Run<'_>, plan: FleetPlan) -> Result<(), String
         cluster.time().sleep(up_to(run.entropy, LENGTH / 3)).await;
         cluster.start(new).await.unwrap();
         let node = cluster.node(new).unwrap();
-        if !cluster.until(60 * SECOND, || node.is_ready()).await {
+        // A guest is never ready, but an operator or a scale-in can stop a member beside it anyway.
+        let is_guest = || node.layouts().snapshot().is_some_and(|layouts| !layouts.is_member());
+        let serves_as_guest = || is_guest() && node.wait_until_serving().now_or_never().is_some();
+        if !cluster.until(60 * SECOND, || node.is_ready() || serves_as_guest()).await {
             return Err(format!("the new instance is not ready: {:?}", cluster.health_problems()));
         }
-        run.coverage.add(Event::GuestServed, u64::from(!node.layouts().snapshot().unwrap().is_member()));
+        run.coverage.add(Event::GuestServed, u64::from(is_guest()));
         cluster.time().sleep(up_to(run.entropy, LENGTH / 4)).await;
         let (store, began) = (cluster.node(old).unwrap().replica().identity().store(), cluster.time().now());
         let Err(error) = cluster.stop(old).await else { return Ok(()) };

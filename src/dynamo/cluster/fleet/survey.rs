@@ -93,7 +93,7 @@ impl Fleet {
     }
 
     /// Returns whether a member of the newest layout is stopping, or has stopped without being able to leave.
-    pub(crate) fn has_stopping_member(&self) -> bool {
+    pub(super) fn has_stopping_member(&self) -> bool {
         let survey = self.inner.survey.lock();
         self.inner.is_leaving.get()
             || !survey.leaving.is_empty()

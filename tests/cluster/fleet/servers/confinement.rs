@@ -128,7 +128,10 @@ async fn region_scales_out_and_in_while_the_other_is_silent() {
     guest.server.set("node.region", "eu");
     guest.server.set("cluster.partitions", "16");
     guest.server.start();
-    guest.server.wait_until_ready().await;
+    until("the guest serves", async || {
+        guest.server.readyz().await.is_ok_and(|(status, body)| status == 503 && body.contains("it serves requests"))
+    })
+    .await;
     for bucket in ["orders", "pages"] {
         write_keys(&guest, bucket, "local_quorum").await;
         assert_eq!(readable_keys(&guest, bucket, "local_quorum").await.len(), KEYS);
