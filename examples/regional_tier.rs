@@ -41,9 +41,9 @@ use axum::routing::get;
 use futures_util::StreamExt as _;
 use quorate::changes::{ChangeCursor, ChangeOptions};
 use quorate::diagnostics::metrics_text;
+use quorate::options::BucketOptions;
 use quorate::options::NodeOptions;
-use quorate::{BucketHandle, Bytes, ErrorCode, HandleError, Json, Node};
-use serde_json::json;
+use quorate::{BucketHandle, Bytes, ErrorCode, HandleError, Json, Level, Node};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -142,15 +142,16 @@ impl Buckets {
     /// Waits for the node, and creates the buckets unless another instance has.
     async fn open(node: &Node) -> AnyResult<Self> {
         node.wait_until_ready().await?;
+        let in_region = BucketOptions::default().level(Level::LocalQuorum);
         let visitors = node.open_bucket("visitors")?.timeout(REQUEST_TIMEOUT).json();
-        visitors.ensure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
+        visitors.ensure(in_region.clone().into()).await?;
         let pages = node.open_bucket("pages")?.timeout(REQUEST_TIMEOUT).json();
         // The TTL bounds staleness when an invalidation cannot reach another region.
-        pages.ensure(json!({"role": "cache", "ttl": "5s"})).await?;
+        pages.ensure(BucketOptions::cache(Duration::from_secs(5)).into()).await?;
         let online = node.open_bucket("online")?.timeout(REQUEST_TIMEOUT);
-        online.ensure(json!({"ttl": "3s", "changes": true, "r": "local_quorum", "w": "local_quorum"})).await?;
+        online.ensure(in_region.ttl(Duration::from_secs(3)).changes(true).into()).await?;
         let jobs = node.open_bucket("jobs")?.timeout(REQUEST_TIMEOUT).json();
-        jobs.ensure(json!({"mode": "linearizable"})).await?;
+        jobs.ensure(BucketOptions::linearizable().into()).await?;
         Ok(Self { visitors, pages, online, jobs })
     }
 

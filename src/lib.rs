@@ -51,13 +51,13 @@ pub mod options {
     #[doc(inline)]
     pub use crate::{
         datatypes::atomic::{Condition, Version},
-        kv::{Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
+        kv::{BucketOptions, Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
         node::{Config, FleetOptions, NodeOptions, OnDataLoss, ResourceOptions},
         platform::security::{AccessOptions, TlsMode, TlsOptions},
     };
 }
 
-/// Errors of startup, clients and bucket handles, and the reasons of request errors.
+/// Errors of startup, shutdown, clients and bucket handles, and the reasons of request errors.
 pub mod errors {
     #[cfg(feature = "client")]
     #[doc(inline)]
@@ -67,7 +67,7 @@ pub mod errors {
         datatypes::atomic::InvalidVersion,
         kv::cache::{CacheProblem, CacheProblemKind},
         kv::{ErrorReason, HandleError},
-        node::StartError,
+        node::{HandOverError, StartError, StopError},
     };
 }
 

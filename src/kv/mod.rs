@@ -24,6 +24,7 @@ pub(crate) mod atomic;
 #[cfg(feature = "redis")]
 pub(crate) mod availability;
 pub mod batch;
+mod bucket_options;
 pub mod cache;
 mod changes;
 #[cfg(feature = "redis")]
@@ -68,6 +69,7 @@ pub use crate::protocol::causality::mergeable::Update;
 pub use crate::protocol::index::{IndexScope, IndexSpec};
 pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
 pub use crate::protocol::types::{IndexQuery, ListRange};
+pub use bucket_options::BucketOptions;
 pub(crate) use changes::Coverage;
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;

@@ -7,7 +7,7 @@ use futures_util::Stream;
 
 use super::Node;
 use crate::protocol::ring::{Layout, Member};
-use crate::protocol::types::StoreId;
+use crate::protocol::types::{ClusterId, StoreId};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -37,6 +37,8 @@ pub enum NodeEvent {
     DataLossAccepted,
     /// This node has discarded its data, and joined its fleet again.
     Rejoined,
+    /// This node is one of the first members of a new fleet, which has no buckets or data yet.
+    StartedEmpty,
 }
 
 /// Derives the events from the differences between layouts, so that a slow consumer needs no queue.
@@ -44,12 +46,14 @@ struct Follower {
     node: Node,
     store: StoreId,
     layout: Option<Layout>,
+    /// The cluster whose start has been reported.
+    started: Option<ClusterId>,
     pending: VecDeque<NodeEvent>,
 }
 
 pub(super) fn stream(node: &Node) -> impl Stream<Item = NodeEvent> + Send + Unpin + use<> {
     let store = node.services().state.replica.identity().store();
-    let mut follower = Follower { node: node.clone(), store, layout: None, pending: VecDeque::new() };
+    let mut follower = Follower { node: node.clone(), store, layout: None, started: None, pending: VecDeque::new() };
     follower.compare();
     Box::pin(futures_util::stream::unfold(follower, |mut follower| async move {
         while follower.pending.is_empty() && !follower.node.env().tasks.is_cancelled() {
@@ -62,6 +66,15 @@ pub(super) fn stream(node: &Node) -> impl Stream<Item = NodeEvent> + Send + Unpi
 
 impl Follower {
     fn compare(&mut self) {
+        self.compare_layouts();
+
+        let founded = self.node.services().state.fleet.as_ref().and_then(|fleet| fleet.founded());
+        if founded.is_some() && std::mem::replace(&mut self.started, founded) != founded {
+            self.pending.push_back(NodeEvent::StartedEmpty);
+        }
+    }
+
+    fn compare_layouts(&mut self) {
         let Some(snapshot) = self.node.services().state.layout_manager.snapshot() else { return };
         let layout = snapshot.newest();
         if self.layout.as_ref() == Some(layout) {

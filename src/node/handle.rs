@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::StopError;
 use super::lifecycle::rejoin::{Host, across_rejoins};
 use super::lifecycle::startup::{self, NodeParts};
 use super::lifecycle::{drain, leave, shutdown};
@@ -69,8 +70,8 @@ impl Node {
         self.services().readiness.check().is_ok()
     }
 
-    /// Returns a stream of the changes of membership, and of a fleet's data losses. It begins with the current members and any
-    /// unaccepted loss, and ends when the node stops.
+    /// Returns a stream of the changes of membership, and of a fleet's data losses. It begins with the current members, any
+    /// unaccepted loss and, on a fleet's first members, [`NodeEvent::StartedEmpty`]. It ends when the node stops.
     ///
     /// A consumer that falls behind gets the net change: it may miss a member that came and went, but never a loss.
     pub fn events(&self) -> impl futures_util::Stream<Item = NodeEvent> + Send + Unpin + use<> {
@@ -155,6 +156,11 @@ impl Node {
     /// A fleet's member also hands over its data and leaves. If that takes longer than `timeout`, it stops as if it had
     /// crashed and returns an error.
     pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StorageError> {
+        self.stop(timeout).await.map_err(StopError::into_storage_error)
+    }
+
+    /// Shuts down as [`Node::shutdown_within`] does, with an error that tells a failed hand-over from a failed disk.
+    pub async fn stop(&self, timeout: Duration) -> Result<(), StopError> {
         shutdown::stop(self, timeout).await
     }
 

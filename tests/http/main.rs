@@ -9,6 +9,7 @@ mod support;
 mod allocations;
 #[cfg(feature = "client")]
 mod batch;
+mod bucket_options;
 mod buckets;
 #[cfg(feature = "client")]
 mod client;

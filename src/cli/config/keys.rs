@@ -46,6 +46,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
         let words = [("refuse", OnDataLoss::Refuse), ("continue", OnDataLoss::Continue)];
         set(&mut s.options_mut().fleet.on_data_loss, v.one_of(&words))
     }),
+    ("cluster.allow_missing_seeds", Restart, |s, v| set(&mut s.options_mut().fleet.allow_missing_seeds, v.boolean())),
     ("node.data_dir", Restart, |s, v| set(&mut s.data_dir, v.path())),
     ("node.name", Restart, |s, v| set(&mut s.name, v.text().map(Some))),
     ("node.client_listen", Restart, |s, v| set(&mut s.client_listen, v.address())),

@@ -59,7 +59,7 @@ impl RunningNode {
 
     /// Drains in-flight requests, flushes storage and writes the clean-shutdown marker.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
-        self.node.shutdown_within(self.settings.shutdown_timeout).await.map_err(|error| {
+        self.node.stop(self.settings.shutdown_timeout).await.map_err(|error| {
             Failure::new(Exit::Failed, format!("unclean shutdown: {error}"), self.unclean_stop_advice())
         })
     }

@@ -10,8 +10,8 @@ mod survey;
 mod wire;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tracing::{debug, error, info, warn};
@@ -29,7 +29,7 @@ use crate::protocol::ring::fleet::rules::{RemovalInputs, URGENT_IF_SILENT, next_
 use crate::protocol::ring::fleet::{self, FleetState, History, RegionalCopy, Removal, RemovalKind};
 use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, Setting, StoreId};
+use crate::protocol::types::{ClusterId, Mono, Setting, StoreId};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,6 +41,8 @@ pub(crate) struct FleetMemory {
     served_in: Option<History>,
     /// The addresses of the members that it last knew.
     pub(crate) contacts: Vec<String>,
+    /// A cache version up to which values may have been replaced by writes that this process never reported, or zero.
+    pub(crate) cache_watermark: u64,
     rejoins: u64,
 }
 
@@ -90,6 +92,8 @@ struct Inner {
     must_mark_loss: AtomicBool,
     /// The history as of the last poll.
     followed: Mutex<Option<History>>,
+    /// The cluster, if this store has joined it in its first layout.
+    founded: OnceLock<ClusterId>,
 }
 
 impl Fleet {
@@ -114,6 +118,7 @@ impl Fleet {
             memory: Mutex::new(memory),
             must_mark_loss: AtomicBool::new(false),
             followed: Mutex::default(),
+            founded: OnceLock::new(),
         };
         let this = Self { inner: Arc::new(inner) };
         node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
@@ -138,9 +143,18 @@ impl Fleet {
         must_mark_loss.store(is_carried, Ordering::Release);
         majority_at.store(node.env.clock.now().0, Ordering::Release);
         *followed.lock() = joined.fleet_history();
+        if joined.version() == 1 && joined.member_by_store(node.replica.identity().store()).is_some() {
+            self.inner.founded.get_or_init(|| joined.cluster());
+        }
+
         self.follow_layout();
         node.env.tasks.spawn(self.clone().run_surveys());
         node.env.tasks.spawn(self.clone().run_proposals());
+    }
+
+    /// Returns the cluster, if this member is one of its first.
+    pub(crate) fn founded(&self) -> Option<ClusterId> {
+        self.inner.founded.get().copied()
     }
 
     /// Returns the state with which this process rejoins.

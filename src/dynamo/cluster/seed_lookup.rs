@@ -22,11 +22,13 @@ pub(super) struct SeedLookup {
     seeds: Arc<[String]>,
     /// Has no entry for a name whose last lookup failed.
     found: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
+    /// The names for which a lookup has ended, and none has succeeded.
+    missing: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl SeedLookup {
     pub(super) fn new(seeds: &[String]) -> Self {
-        Self { seeds: seeds.into(), found: Arc::default() }
+        Self { seeds: seeds.into(), found: Arc::default(), missing: Arc::default() }
     }
 
     /// Repeats the lookups until this node is a member. A member of a fleet continues.
@@ -44,15 +46,21 @@ impl SeedLookup {
     async fn look_up(self, manager: LayoutManager, name: String) {
         let env = &manager.inner.env;
         let peers = &manager.inner.peers;
+        let mut has_existed = false;
         while manager.newest().is_none_or(|layout| layout.fleet().is_some()) {
             let Some(lookup) = peers.resolve(&name) else { return };
             match env.timeout(LOOKUP_TIMEOUT, lookup).await {
                 Ok(Ok(found)) if !found.is_empty() => {
+                    has_existed = true;
+                    self.missing.lock().remove(&name);
                     self.found.lock().insert(name.clone(), of_one_family(found, &peers.hello().peer_address));
                 }
                 result => {
                     debug!(name, ?result, "the DNS lookup of a seed failed");
                     self.found.lock().remove(&name);
+                    if !has_existed && result.is_ok() {
+                        self.missing.lock().insert(name.clone());
+                    }
                 }
             }
             env.clock.sleep(LOOKUP_INTERVAL).await;
@@ -67,6 +75,11 @@ impl SeedLookup {
             _ => vec![seed.clone()],
         };
         self.seeds.iter().flat_map(expand).collect()
+    }
+
+    /// Returns whether a seed is a name that has never had an address. A lookup that timed out does not show that.
+    pub(super) fn is_missing(&self, seed: &str) -> bool {
+        self.missing.lock().contains(seed)
     }
 
     pub(super) fn names(&self) -> Vec<String> {

@@ -5,8 +5,9 @@ use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::gaps::{Exposure, Gap, Gaps};
+use super::gaps::{Exposure, Gap, Gaps, NEVER_VALIDATED};
 use super::messages::Status;
+use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::{Env, bugs};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, Token};
@@ -37,6 +38,13 @@ struct Peer {
     missed_by_peer: u64,
     /// The key tokens of the latest of those, until the peer has seen them.
     missed_tokens: Vec<u64>,
+    /// The value of `missed_by_peer` that the peer has seen.
+    misses_seen_by_peer: u64,
+    /// Whether a status exchange has found no process at the peer's address, since its last message.
+    is_gone: bool,
+    /// Whether contact has ended while the peer may have been running. It may then have acknowledged writes that no other
+    /// node knows of.
+    may_hide_writes: bool,
     /// Whether the peer's release has neither the status exchange nor announcements.
     lacks_status: bool,
 }
@@ -63,6 +71,7 @@ impl Peer {
     /// Drops the tokens that the peer has seen, and returns the gaps that its status reports for the first time.
     fn exchange_misses(&mut self, status: &Status) -> Vec<Gap> {
         let unseen = status.missed_seen.map_or(0, |seen| self.missed_by_peer.saturating_sub(seen));
+        self.misses_seen_by_peer = self.missed_by_peer - unseen;
         self.missed_tokens.drain(..(self.missed_tokens.len() as u64).saturating_sub(unseen) as usize);
         let new = status.missed.saturating_sub(self.missed_by_me);
         self.missed_by_me += new;
@@ -91,22 +100,24 @@ pub(super) struct Contacts {
     next_expiry: AtomicU64,
     /// The latest `miss_reported_at` of the peers that have left, until the report counts as lost.
     former_miss_report: AtomicU64,
+    /// In a fleet, a version up to which any value may have been replaced by a write whose record is lost. Each status
+    /// carries it, so all members use the highest.
+    fleet_watermark: Option<AtomicU64>,
 }
 
 impl Contacts {
-    pub(super) fn new(env: &Env) -> Self {
-        // An entry that was never validated has the reading zero.
-        let mut gaps = Gaps::default();
-        gaps.record(Gap::AllKeys, 1);
+    /// Takes a watermark only in a fleet.
+    pub(super) fn new(env: &Env, fleet_watermark: Option<u64>) -> Self {
         Self {
             env: env.clone(),
             peers: Mutex::default(),
             offset: AtomicU64::new(env.clock.wall().0.saturating_mul(1000).saturating_sub(env.clock.now().0)),
             last_reading: AtomicU64::new(0),
-            gaps: Mutex::new(gaps),
-            latest_gap: AtomicU64::new(1),
+            gaps: Mutex::default(),
+            latest_gap: AtomicU64::new(NEVER_VALIDATED),
             next_expiry: AtomicU64::new(u64::MAX),
             former_miss_report: AtomicU64::new(0),
+            fleet_watermark: fleet_watermark.map(AtomicU64::new),
         }
     }
 
@@ -135,6 +146,28 @@ impl Contacts {
     pub(super) fn latest_gap_for(&self, exposure: &Exposure, now: Mono) -> u64 {
         self.end_expired_contacts(now);
         self.gaps.lock().latest_for(exposure)
+    }
+
+    /// Returns the reading of the latest report of a missed invalidation that may concern a key, or zero.
+    pub(super) fn latest_miss_of(&self, token: Token) -> u64 {
+        self.gaps.lock().latest_miss_of(token)
+    }
+
+    /// Returns the version up to which a fleet's caches without a backing bucket must drop their values.
+    pub(super) fn fleet_watermark(&self) -> u64 {
+        self.fleet_watermark.as_ref().map_or(0, |watermark| watermark.load(SeqCst))
+    }
+
+    /// Raises that version, and makes the entries suspect that depend on any member.
+    fn raise_fleet_watermark(&self, version: u64, because_of: StoreId) {
+        if self.fleet_watermark.as_ref().is_some_and(|watermark| watermark.fetch_max(version, SeqCst) < version) {
+            self.record(Gap::Member(because_of));
+        }
+    }
+
+    /// Returns whether some peer has missed an invalidation, and has not learned of that.
+    pub(super) fn has_unreported_misses(&self) -> bool {
+        self.lock().values().any(|peer| peer.misses_seen_by_peer < peer.missed_by_peer)
     }
 
     /// Runs on the read itself, because after a pause reads can run before any timer.
@@ -170,6 +203,7 @@ impl Contacts {
         if now.0 >= self.next_expiry.load(SeqCst) {
             for (store, peer) in peers.iter_mut() {
                 if peer.contact_until.take_if(|until| *until <= now).is_some() {
+                    peer.may_hide_writes |= !peer.is_gone;
                     self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_LOST_CONTACT);
                 }
             }
@@ -183,6 +217,8 @@ impl Contacts {
         let until = self.env.clock.now() + CONTACT_TIME;
         peer.contact_until = Some(until);
         peer.failures = 0;
+        peer.is_gone = false;
+        peer.may_hide_writes = false;
         self.next_expiry.fetch_min(until.0, SeqCst);
     }
 
@@ -191,7 +227,11 @@ impl Contacts {
         let mut peers = self.lock();
         let former: Vec<_> = peers.keys().copied().filter(|store| !members.contains(store)).collect();
         for store in former {
-            self.former_miss_report.fetch_max(peers.remove(&store).map_or(0, |peer| peer.miss_reported_at), SeqCst);
+            let peer = peers.remove(&store).unwrap_or_default();
+            self.former_miss_report.fetch_max(peer.miss_reported_at, SeqCst);
+            if peer.may_hide_writes {
+                self.raise_fleet_watermark(self.tick(), store);
+            }
             self.record_unless(Gap::Member(store), bugs::CACHE_IGNORES_LOST_CONTACT);
             self.gaps.lock().forget_member(store);
         }
@@ -216,6 +256,7 @@ impl Contacts {
         self.extend_contact(peer);
         peer.lacks_status = status.is_none();
         let Some(status) = status else { return };
+        self.raise_fleet_watermark(status.fleet_watermark, from);
         // The previous process may have had invalidations and counts that it never sent.
         if peer.boot.replace(status.boot).is_some_and(|boot| boot != status.boot) {
             peer.missed_by_me = 0;
@@ -240,7 +281,7 @@ impl Contacts {
     /// Builds this node's status for a peer.
     pub(super) fn status_for(&self, store: StoreId, boot: u64, layout: u64) -> Status {
         let misses = self.lock().get(&store).map(Peer::misses).unwrap_or_default();
-        Status { boot, layout, clock: self.tick(), ..misses }
+        Status { boot, layout, fleet_watermark: self.fleet_watermark(), clock: self.tick(), ..misses }
     }
 
     /// Returns `false` if a peer's release does not announce its commits.
@@ -253,10 +294,16 @@ impl Contacts {
         self.lock().get(&store).is_some_and(|peer| peer.informed_in >= Some(layout))
     }
 
-    /// Records a failed status exchange. `was_refused` means that no process accepted it.
-    pub(super) fn on_failure(&self, store: StoreId, was_refused: bool) {
-        if let Some(peer) = self.lock().get_mut(&store) {
-            peer.failures = peer.failures.saturating_add(if was_refused { MAX_TIMEOUTS } else { 1 });
+    /// Records a failed status exchange.
+    pub(super) fn on_failure(&self, store: StoreId, error: &ExtensionError) {
+        let mut peers = self.lock();
+        let Some(peer) = peers.get_mut(&store) else { return };
+        peer.failures = peer.failures.saturating_add(if error.is_refused() { MAX_TIMEOUTS } else { 1 });
+
+        // A process that has ended stays so, even if its address falls silent later.
+        peer.is_gone |= matches!(error, ExtensionError::Call(error) if error.found_no_listener());
+        if peer.is_gone && std::mem::take(&mut peer.may_hide_writes) {
+            self.raise_fleet_watermark(self.tick(), store);
         }
     }
 

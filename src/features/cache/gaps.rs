@@ -9,6 +9,9 @@ const MAX_KEYS: usize = 16_384;
 /// Maximum number of layout versions with a gap of their own.
 const MAX_LAYOUTS: usize = 64;
 
+/// The reading of a gap that concerns every entry that was never validated, whose own reading is zero.
+pub(super) const NEVER_VALIDATED: u64 = 1;
+
 /// A reason why this node may lack an invalidation.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Gap {
@@ -102,6 +105,11 @@ impl Gaps {
         self.members.remove(&store);
     }
 
+    /// Returns the reading of the latest report of a missed invalidation that may concern a key, or zero.
+    pub(super) fn latest_miss_of(&self, token: Token) -> u64 {
+        self.keys.get(&token).copied().unwrap_or(0).max(self.all_keys)
+    }
+
     /// Returns the reading of the latest gap that concerns a key.
     pub(super) fn latest_for(&self, exposure: &Exposure) -> u64 {
         // A request that began under an older layout knows neither the key's later moves nor its present replicas.
@@ -113,7 +121,7 @@ impl Gaps {
             _ => Some(&self.any_member),
         };
         let key = exposure.token.map_or(Some(&self.any_key), |token| self.keys.get(&token));
-        [layout, member, key].into_iter().flatten().copied().fold(self.all_keys, u64::max)
+        [layout, member, key].into_iter().flatten().copied().fold(self.all_keys.max(NEVER_VALIDATED), u64::max)
     }
 }
 

@@ -212,7 +212,7 @@ pub(crate) async fn finish_handoff(cache: &Arc<Cache>) {
     }
 }
 
-async fn send(cache: &Cache, mut entries: Vec<Departing>) {
+pub(super) async fn send(cache: &Cache, mut entries: Vec<Departing>) {
     let clock = &cache.env.clock;
     let mut accepted_at = clock.now();
     while let Some(last) = entries.last().filter(|_| clock.now().since(accepted_at) < MAX_STALL) {

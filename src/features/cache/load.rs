@@ -7,6 +7,7 @@ use tracing::debug;
 use super::backing;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, record_of};
+use super::handoff::{self, Departing, Handoff};
 use super::messages::{CacheRecord, LookupOutcome, UpdateLease};
 use super::origin::{LoadError, OriginRequest};
 use super::revalidate::REVALIDATION_WAIT;
@@ -147,7 +148,7 @@ impl Cache {
             if finished.supersedes.is_some() {
                 self.report_change(&target);
             }
-            return self.invalidate_copies(&target, finished);
+            return self.publish(&target, finished).await;
         }
         // The waiting reads began before the invalidation, so they may still have this value. Making them load again
         // would starve the readers of a frequently written key.
@@ -155,13 +156,19 @@ impl Cache {
         load.result.send_replace(Some(error.map_or(Ok(Found::new(LookupOutcome::LoadedOnce, once)), Err)));
     }
 
-    /// Drops the other owners' copies of a value that a load has replaced, which they could otherwise serve as stale.
-    fn invalidate_copies(self: &Arc<Self>, target: &Target, finished: Finished) {
+    /// Drops the other owners' copies of a value that a load has replaced, which they could otherwise serve as stale. If the key
+    /// has moved during the load, passes the entry to a new owner.
+    async fn publish(self: &Arc<Self>, target: &Target, finished: Finished) {
         if let Some(marker) = finished.supersedes
             && target.bucket.backing().is_none()
             && !self.env.buggify.breaks(bugs::CACHE_LOAD_KEEPS_COPIES)
         {
             self.deliver(target, &marker, self.local_owners(target).filter(|owner| *owner != self.me), PEER_TIMEOUT);
+        }
+
+        if let Some((bucket, entry)) = finished.moved.filter(|(bucket, _)| Handoff::applies_to(bucket)) {
+            let departing = Departing { bucket, key: target.key.as_bytes().clone(), entry };
+            let _timed_out = self.env.timeout(REVALIDATION_WAIT, Box::pin(handoff::send(self, vec![departing]))).await;
         }
     }
 
@@ -208,14 +215,14 @@ impl Cache {
             .map(|(value, ttl)| bucket.with_lifetimes(record_of(value, self.peers.clock().now().estimate()), ttl));
         let message = UpdateLease { key: target.to_wire(), lease: lease.load, renew, record };
         if lease.grantor == self.me {
-            self.update_lease_here(&target, message);
+            self.update_lease_here(&target, message).await;
         } else if let Err(error) = self.peers.send(lease.grantor, &message, LEASE_TIME).await {
             debug!(%error, "cannot reach the node that granted a cache lease");
         }
         Ok(())
     }
 
-    pub(super) fn update_lease_here(self: &Arc<Self>, target: &Target, message: UpdateLease) {
+    pub(super) async fn update_lease_here(self: &Arc<Self>, target: &Target, message: UpdateLease) {
         let now = self.env.clock.now();
         if message.renew {
             return self.table.renew(target, message.lease, now);
@@ -227,7 +234,7 @@ impl Cache {
             if !has_failed {
                 self.report_change(target);
             }
-            self.invalidate_copies(target, finished);
+            self.publish(target, finished).await;
         }
     }
 }

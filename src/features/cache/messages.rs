@@ -188,6 +188,9 @@ pub(crate) struct Status {
     /// Whether the sender has the settings of every cache in `layout`. Older releases never report that.
     #[prost(bool, tag = "7")]
     pub(crate) knows_settings: bool,
+    /// In a fleet, a version up to which any value may have been replaced by a write whose record is lost.
+    #[prost(uint64, tag = "8")]
+    pub(crate) fleet_watermark: u64,
 }
 
 impl Extension for Status {

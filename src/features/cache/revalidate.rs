@@ -127,7 +127,7 @@ impl Cache {
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));
         let holders = records.iter().filter(|(_, record)| record.version == newest);
         let watermark = holders.map(|(holder, _)| watermarks.get(holder).copied().unwrap_or(0)).min().unwrap_or(0);
-        let superseded_by = written.max(watermark);
+        let superseded_by = written.max(watermark).max(self.fleet_watermark_of(&target.bucket));
         let checked = if superseded_by > newest {
             let mut marker = CacheRecord { version: superseded_by, written, ..entry.record.to_marker() };
             marker.requests.insert(0, NO_REQUEST);

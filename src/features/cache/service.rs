@@ -114,7 +114,7 @@ impl Cache {
 
     async fn handle_lease(self: Arc<Self>, _: Caller, message: UpdateLease) {
         if let Some(target) = self.shared_target(&message.key) {
-            self.update_lease_here(&target, message);
+            self.update_lease_here(&target, message).await;
         }
     }
 

@@ -19,7 +19,7 @@ use super::options::CacheOptions;
 use super::origin::Origins;
 use super::suspicion::Suspicion;
 use super::table::Table;
-use super::unconfirmed::UnconfirmedWrites;
+use super::unconfirmed::{LEAD, UnconfirmedWrites};
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Env, bugs};
@@ -27,7 +27,7 @@ use crate::platform::metrics::Metrics;
 use crate::platform::storage::StorageError;
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, Mono, StoreId};
+use crate::protocol::types::{Bucket, Key, Mono, StoreId, Token};
 
 /// Interval between scans that free expired entries.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -71,13 +71,14 @@ impl Cache {
         context: &NodeContext,
         settings: &BucketSettingsManager,
         options: &CacheOptions,
+        fleet_watermark: Option<u64>,
     ) -> Result<Arc<Self>, StorageError> {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let hello = peers.hello();
-        let contacts = Arc::new(Contacts::new(env));
+        let contacts = Arc::new(Contacts::new(env, fleet_watermark));
         let unconfirmed = UnconfirmedWrites::load(replica)?;
         // A watermark can be ahead of the clock, and must not cover the writes from now on.
-        unconfirmed.inherited.values().for_each(|watermark| contacts.observe_clock(*watermark));
+        unconfirmed.inherited.values().chain(&fleet_watermark).for_each(|watermark| contacts.observe_clock(*watermark));
         let host = Arc::new(OnceLock::new());
         let suspicion = Suspicion { contacts: Arc::clone(&contacts), host: Arc::clone(&host) };
         metrics.cache.capacity.set(gauge_value(options.size));
@@ -202,6 +203,21 @@ impl Cache {
         self.missed_writes.lock()
     }
 
+    /// Returns the fleet's watermark with which this process rejoins. It covers the writes that owners have missed while this
+    /// member was cut off, because the record of those is discarded.
+    pub(crate) fn watermark_for_rejoin(&self) -> u64 {
+        if self.contacts.has_unreported_misses() {
+            self.contacts.tick() + LEAD
+        } else {
+            self.contacts.fleet_watermark()
+        }
+    }
+
+    /// Returns the version up to which a bucket's values must be dropped.
+    pub(super) fn fleet_watermark_of(&self, bucket: &CacheBucket) -> u64 {
+        if Handoff::applies_to(bucket) { self.contacts.fleet_watermark() } else { 0 }
+    }
+
     /// Frees all entries of a node that has stopped.
     pub(crate) fn clear(&self) {
         self.table.memory.clear();
@@ -238,15 +254,20 @@ impl Cache {
         if reported_at == 0 {
             return;
         }
+
         let catalog = self.catalog();
         let in_fleet = catalog.buckets.values().filter(|bucket| Handoff::applies_to(bucket));
-        let namespaces: Vec<_> = in_fleet.map(|bucket| bucket.namespace).collect();
-        if !namespaces.is_empty() {
-            self.table.memory.retain(|key, entry| {
-                let is_verified = entry.validated() >= reported_at && !entry.is_provisional();
-                is_verified || entry.record.value.is_none() || !namespaces.contains(&key.0)
-            });
+        let names: BTreeMap<_, _> = in_fleet.map(|bucket| (bucket.namespace, &bucket.name)).collect_map();
+        if names.is_empty() {
+            return;
         }
+
+        self.table.memory.retain(|key, entry| {
+            let (Some(name), Some(_)) = (names.get(&key.0), &entry.record.value) else { return true };
+            let Ok(key) = Key::new(Bytes::copy_from_slice(&key.1)) else { return false };
+            let missed_at = self.contacts.latest_miss_of(Token::of(name, &key)).min(reported_at);
+            missed_at == 0 || entry.validated() >= missed_at && !entry.is_provisional()
+        });
     }
 
     /// Removes the entries that `catalog` has no use for. Returns those that a new owner should get.

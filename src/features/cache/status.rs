@@ -66,7 +66,7 @@ impl Cache {
         match &reply {
             Ok(status) => self.contacts.on_message(store, Some(status)),
             Err(ExtensionError::Unsupported) => self.contacts.on_message(store, None),
-            Err(error) => self.contacts.on_failure(store, error.is_refused()),
+            Err(error) => self.contacts.on_failure(store, error),
         }
     }
 

@@ -68,6 +68,8 @@ struct Grant {
     expires: Mono,
     /// The version of the loaded record: the version clock when the load began.
     version: u64,
+    /// The bucket as of then.
+    bucket: Arc<CacheBucket>,
 }
 
 #[derive(Default)]
@@ -82,6 +84,8 @@ struct Stripe {
 pub(super) struct Finished {
     /// The marker for the other owners, if the load replaced or withdrew a value of which they may have copies.
     pub(super) supersedes: Option<CacheRecord>,
+    /// The loaded entry and its bucket when the load began, if this node has stopped owning the key since.
+    pub(super) moved: Option<(Arc<CacheBucket>, Arc<Entry>)>,
 }
 
 /// The next step for a reader.
@@ -224,7 +228,13 @@ impl Table {
         grants.retain(|grant| !is_own && now < grant.expires);
         // The oldest loaders are the closest to their results.
         grants.truncate(MAX_GRANTS_PER_KEY - 1);
-        grants.push(Grant { load: Arc::clone(&load), exclusive_until, expires, version });
+        grants.push(Grant {
+            load: Arc::clone(&load),
+            exclusive_until,
+            expires,
+            version,
+            bucket: Arc::clone(&target.bucket),
+        });
         Ok(Step::Load(load, entry))
     }
 
@@ -277,8 +287,10 @@ impl Table {
         // One version less, so that a copy of the new entry supersedes the marker.
         let marker = CacheRecord { version: version - 1, ..entry.record.to_marker() };
         let supersedes = previous.is_some_and(|old| is_replaced(&old)).then_some(marker);
+        let has_moved = grant.bucket.is_owner(target.partition) && !target.bucket.is_owner(target.partition);
+        let moved = has_moved.then(|| (grant.bucket, Arc::clone(&entry)));
         grant.load.result.send_replace(Some(error.map_or_else(|| Ok(Found::new(LookupOutcome::Loaded, entry)), Err)));
-        Some(Finished { supersedes })
+        Some(Finished { supersedes, moved })
     }
 
     /// Applies a write in a bucket without a backing bucket. Returns whether this node has it or a newer one.

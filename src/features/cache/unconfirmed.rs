@@ -13,7 +13,7 @@ use crate::platform::storage::{StorageError, meta_keys};
 use crate::protocol::types::StoreId;
 
 /// The lead of a watermark over its write, in microseconds. The writes of that time share one flush.
-const LEAD: u64 = 1_000_000;
+pub(super) const LEAD: u64 = 1_000_000;
 
 pub(super) struct UnconfirmedWrites {
     replica: Replica,

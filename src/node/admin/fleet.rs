@@ -1,6 +1,6 @@
 //! The warnings that `quorate status` gives only in a fleet, and the checks around accepting a data loss.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::health::Warnings;
@@ -45,6 +45,12 @@ pub(super) fn add_warnings(node: &NodeState, snapshot: &LayoutSnapshot, list: &m
             );
             list.add("no_memory_headroom", text);
         }
+
+        if 2 * used > limit
+            && let Some(text) = describe_small_zone(snapshot)
+        {
+            list.add("small_zone", text);
+        }
     }
     let former = snapshot.chain.removed_stores().len();
     if former >= MANY_FORMER_MEMBERS {
@@ -54,6 +60,27 @@ pub(super) fn add_warnings(node: &NodeState, snapshot: &LayoutSnapshot, list: &m
         );
         list.add("many_former_members", text);
     }
+}
+
+/// Warns if this node stores at least twice as much as the members of another zone, because each zone has a replica of every key.
+fn describe_small_zone(snapshot: &LayoutSnapshot) -> Option<String> {
+    let newest = snapshot.newest();
+    let me = snapshot.chain.member(snapshot.me).filter(|me| me.weight > 0)?;
+    let mut sizes = BTreeMap::<&str, usize>::new();
+    for member in newest.members().iter().filter(|member| member.region == me.region && member.weight > 0) {
+        *sizes.entry(&member.zone).or_default() += 1;
+    }
+
+    let own = *sizes.get(me.zone.as_str())?;
+    let largest = *sizes.values().max()?;
+    if sizes.len() > usize::from(newest.spec().default_bucket.n_in(&me.region)) || largest < 2 * own {
+        return None;
+    }
+    Some(format!(
+        "this node's store is half full, and will fill before the others: each zone has a replica of every key, and \
+         zone {} has {own} of the members while another has {largest}; add instances to that zone",
+        me.zone
+    ))
 }
 
 /// Returns the fewest members that would divide a lost member's data if this node is among them, or 0 if it would get none.

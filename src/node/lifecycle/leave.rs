@@ -9,13 +9,13 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::drain;
+use super::stop_error::HandOverError;
 use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
 use crate::features::cache::finish_handoff;
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::join::join_all;
-use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
 use crate::protocol::ring::{Member, change};
@@ -60,7 +60,11 @@ pub(crate) async fn leave(services: &NodeServices) -> Result<(), Error> {
 }
 
 /// Leaves a fleet before a shutdown. It waits out obstacles, because a fleet removes and admits members by itself.
-pub(super) async fn leave_fleet(services: &NodeServices, fleet: &Fleet, timeout: Duration) -> Result<(), StorageError> {
+pub(super) async fn leave_fleet(
+    services: &NodeServices,
+    fleet: &Fleet,
+    timeout: Duration,
+) -> Result<(), HandOverError> {
     let node = &*services.state;
     let began = node.env.clock.now();
     let mut obstacle = None;
@@ -84,10 +88,7 @@ pub(super) async fn leave_fleet(services: &NodeServices, fleet: &Fleet, timeout:
         return Ok(());
     }
     let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
-    let in_time = if has_left.is_err() { format!(" within {timeout:?}") } else { String::new() };
-    Err(StorageError::Io(format!(
-        "this node did not hand over its data{in_time}, so the fleet treats its stop as a crash: {cause}"
-    )))
+    Err(HandOverError { timed_out_after: has_left.is_err().then_some(timeout), cause })
 }
 
 /// Returns once a cut blocks the leave, and either the region can take all data or `last_chance` has come.

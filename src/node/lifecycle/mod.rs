@@ -21,4 +21,5 @@ pub(super) mod resources;
 mod security;
 pub(super) mod shutdown;
 pub(super) mod startup;
+pub(super) mod stop_error;
 pub(super) mod workers;

@@ -77,6 +77,9 @@ where
 
 fn start_successor(retired: &NodeServices, storage: Arc<dyn Storage>) -> Result<Node, StartError> {
     let old = &retired.state;
+    let mut fleet_memory = old.fleet.as_ref().map(|fleet| fleet.memory_for_rejoin()).unwrap_or_default();
+    fleet_memory.cache_watermark = old.cache.watermark_for_rejoin();
+
     let successor = startup::start(NodeParts {
         host: retired.host.clone(),
         config: Config::clone(&old.current_config.load()),
@@ -85,7 +88,7 @@ fn start_successor(retired: &NodeServices, storage: Arc<dyn Storage>) -> Result<
         storage,
         transport: Arc::clone(&old.transport),
         fault_injection: old.fault_injection.clone(),
-        fleet_memory: old.fleet.as_ref().map(|fleet| fleet.memory_for_rejoin()).unwrap_or_default(),
+        fleet_memory,
     })?;
     #[cfg(feature = "http")]
     super::listeners::take_over(retired).serve(&successor);

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::stop_error::StopError;
 use super::{drain, leave};
 use crate::node::state::NodeState;
 use crate::node::{Node, NodeServices};
 use crate::platform::env::Bug;
-use crate::platform::storage::StorageError;
 
 /// Time in which responses can still leave an abrupt stop, such as that to a kill request.
 #[cfg(feature = "http")]
 const LAST_RESPONSE_TIME: Duration = Duration::from_millis(100);
 
-pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StorageError> {
+pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StopError> {
     handle.host().supervisor.shutdown().await;
     let services = &handle.services();
     let node = &services.state;
@@ -37,7 +37,9 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), Storage
     let flushed = node.replica.shutdown(true).await;
     stop_tasks(node).await;
     services.host.env.tasks.shutdown().await;
-    left.and(flushed)
+
+    left?;
+    Ok(flushed?)
 }
 
 /// Stops and empties the services of a node that will rejoin its fleet. Its transport and sockets stay open.

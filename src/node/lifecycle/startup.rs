@@ -180,9 +180,10 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     );
     let context = NodeContext::of(&layout_manager);
     let is_leaving = Setting::from(false);
+    let fleet_watermark = is_fleet.then_some(fleet_memory.cache_watermark);
     let fleet =
         is_fleet.then(|| Fleet::new(&context, &cluster_service, node_options.fleet, is_leaving.clone(), fleet_memory));
-    let cache = Cache::new(&context, &buckets, &node_options.cache)?;
+    let cache = Cache::new(&context, &buckets, &node_options.cache, fleet_watermark)?;
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
     let gossip = Arc::new(gossiper.clone());

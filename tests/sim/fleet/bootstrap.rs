@@ -107,3 +107,10 @@ fn new_instances_found_no_cluster_while_a_listed_member_is_silent() {
         Ok(())
     });
 }
+
+#[test]
+fn fleet_forms_without_a_missing_seed_name_only_if_that_is_allowed() {
+    let scenario = async |fleet: &Fleet| fleet.found(3).await.map(drop);
+    assert_holds(Setup { allows_missing_seed: Some(true), ..Setup::default() }, scenario);
+    assert_fails(Setup { allows_missing_seed: Some(false), ..Setup::default() }, "the fleet is one cluster", scenario);
+}

@@ -1,13 +1,14 @@
 //! A deploy keeps the caches warm and never brings back a replaced entry, and a slow loader's result is cached.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 
 use quorate::kv::ListOptions;
-use quorate::sim::net::Link;
+use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv as _};
 use serde_json::json;
 
-use super::harness::{Fleet, Instance, Setup};
+use super::harness::{Fleet, HOME, Instance, Setup, is_one_cluster};
 use super::{Checked, assert_holds};
 use crate::sloppy::SECOND;
 
@@ -149,7 +150,7 @@ fn deleted_entry_stays_deleted_after_the_loss_of_all_members_that_saw_the_delete
         }
         fleet.heal();
         fleet.time.sleep(3 * SECOND).await;
-        fleet.crash(&instances[..2], quorate::sim::net::CrashKind::Killed).await;
+        fleet.crash(&instances[..2], CrashKind::Killed).await;
         fleet.time.sleep(2 * SECOND).await;
         let hits = load_all(&instances[2]).await?;
         ensure!(hits == 0, "{hits} deleted entries came back");
@@ -175,6 +176,172 @@ fn result_of_a_slow_loader_is_cached_unless_the_key_was_written_meanwhile() {
         tokio::try_join!(load("kept"), load("deleted"), delete).map_err(|error| error.to_string())?;
         let found = tokio::try_join!(instances[2].cache.get("kept"), instances[2].cache.get("deleted"));
         ensure!(matches!(&found, Ok((Some(value), None)) if value == "slow"), "the cache has {found:?}");
+        Ok(())
+    });
+}
+
+async fn delete_all(instance: &Instance) -> Checked {
+    let deletes = (0..KEYS).map(async |key| instance.cache.delete(&key.to_string()).await);
+    futures_util::future::try_join_all(deletes).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// Counts the keys that have a value, and loads none.
+async fn count_values(instance: &Instance) -> Checked<usize> {
+    let reads = (0..KEYS).map(async |key| instance.cache.get(&key.to_string()).await);
+    let values = futures_util::future::try_join_all(reads).await.map_err(|error| error.to_string())?;
+    Ok(values.iter().flatten().count())
+}
+
+/// Keeps writing twenty other keys through the ready instances.
+async fn write_other_keys(fleet: &Fleet) -> Checked {
+    for round in 0.. {
+        let mut ready = fleet.instances();
+        ready.retain(|instance| instance.is_active() && instance.is_ready());
+        let instance = &ready[round % ready.len()];
+
+        instance.in_flight.fetch_add(1, Ordering::Relaxed);
+        let written = instance.cache.put(&format!("other-{}", round % 20), "value").await;
+        instance.in_flight.fetch_sub(1, Ordering::Relaxed);
+        written.map_err(|error| error.to_string())?;
+        fleet.time.sleep(SECOND / 200).await;
+    }
+    Ok(())
+}
+
+#[test]
+fn entries_survive_a_deploy_beside_writes_to_other_keys() {
+    for regions in [&[(HOME, 3)][..], &[(HOME, 3), ("us", 3)]] {
+        assert_holds(Setup::default(), async |fleet| {
+            let old = fleet.found_regions(regions).await?;
+            for region in old.chunks(3) {
+                load_all(&region[0]).await?;
+            }
+
+            let deploy_at_home = async {
+                for instance in &old[..3] {
+                    fleet.replace(instance).await?;
+                }
+                fleet.time.sleep(2 * SECOND).await;
+                Checked::Ok(())
+            };
+            tokio::select! {
+                biased;
+                result = Box::pin(deploy_at_home) => result?,
+                result = Box::pin(write_other_keys(fleet)) => result?,
+            }
+
+            for instance in fleet.instances() {
+                let hits = count_values(&instance).await?;
+                ensure!(hits == KEYS, "{} has {hits} hits after a deploy in {regions:?}", instance.address);
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn deletes_through_a_removed_member_take_effect_when_it_rejoins() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let (cut_off, others) = instances.split_at(1);
+        fleet.isolate(cut_off);
+        fleet.until("the member is removed", || is_one_cluster(others)).await?;
+        load_all(&others[0]).await?;
+        ensure!(count_values(&others[1]).await? == KEYS, "the cache was not filled");
+        delete_all(&cut_off[0]).await?;
+
+        fleet.heal();
+        fleet.time.sleep(2 * SECOND).await;
+        for instance in others {
+            let values = count_values(instance).await?;
+            ensure!(values == 0, "{} serves {values} deleted values", instance.address);
+        }
+
+        fleet.settle().await?;
+        load_all(&cut_off[0]).await?;
+        ensure!(count_values(&others[0]).await? == KEYS, "the cache was not filled again");
+        Ok(())
+    });
+}
+
+#[test]
+fn deletes_take_effect_if_their_side_of_a_cut_crashes_before_it_reports_them() {
+    for (writers, kind) in [(1, CrashKind::Killed), (2, CrashKind::Killed), (1, CrashKind::PowerCut)] {
+        assert_holds(Setup::default(), async |fleet| {
+            let instances = fleet.found(3).await?;
+            let (lost, survivors) = instances.split_at(writers);
+            for instance in &instances {
+                load_all(instance).await?;
+            }
+            fleet.isolate(lost);
+            fleet.time.sleep(2 * SECOND).await;
+            delete_all(&lost[0]).await?;
+
+            fleet.crash(lost, kind).await;
+            fleet.heal();
+            if kind == CrashKind::PowerCut {
+                // Until then, the survivors cannot tell this from a cut.
+                fleet.settle().await?;
+            }
+            fleet.time.sleep(2 * SECOND).await;
+
+            for instance in survivors {
+                let values = count_values(instance).await?;
+                ensure!(values == 0, "{values} deleted values are served after {writers} were lost: {kind:?}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn entries_survive_a_killed_process_and_a_cut_that_heals() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(4).await?;
+        for instance in &instances {
+            load_all(instance).await?;
+        }
+
+        fleet.isolate(&instances[..1]);
+        fleet.time.sleep(3 * SECOND).await;
+        fleet.heal();
+        fleet.time.sleep(3 * SECOND).await;
+        fleet.crash(&instances[..1], CrashKind::Killed).await;
+        fleet.settle().await?;
+
+        let hits = count_values(&instances[1]).await?;
+        ensure!(hits == KEYS, "{hits} hits");
+        Ok(())
+    });
+}
+
+#[test]
+fn fill_is_kept_if_its_key_moves_during_the_load_unless_it_is_deleted() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let cache = &instances[0].cache;
+        let load = async |key: usize| {
+            let loader = async {
+                fleet.time.sleep(8 * SECOND).await;
+                Ok::<_, Infallible>(Some("loaded".into()))
+            };
+            let found =
+                Box::pin(cache.get_or_load(&key.to_string(), loader)).await.and(cache.get(&key.to_string()).await);
+            found.map(|value| value.is_some()).map_err(|error| error.to_string())
+        };
+        let join_and_delete = async {
+            fleet.start(1).await;
+            fleet.settle().await?;
+            for key in (0..KEYS).step_by(2) {
+                instances[1].cache.delete(&key.to_string()).await.map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        };
+
+        let loads = futures_util::future::try_join_all((0..KEYS).map(load));
+        let (is_cached, ()) = tokio::try_join!(loads, Box::pin(join_and_delete))?;
+        let wrong: Vec<_> = (0..KEYS).filter(|key| is_cached[*key] != (key % 2 == 1)).collect();
+        ensure!(wrong.is_empty(), "only the odd keys must be cached, but these differ: {wrong:?}");
         Ok(())
     });
 }

@@ -12,7 +12,8 @@ use super::harness::{REMOVE_AFTER, Setup};
 fn slow_consumer_gets_the_members_and_a_loss_that_was_accepted_meanwhile() {
     assert_holds(Setup { on_data_loss: OnDataLoss::Continue, ..Setup::default() }, async |fleet| {
         let instances = fleet.found(3).await?;
-        let mut events = instances[0].node.events();
+        let mut events =
+            instances[0].node.events().filter(|event| std::future::ready(*event != NodeEvent::StartedEmpty));
         fleet.crash(&instances[1..], CrashKind::Killed).await;
         fleet.time.sleep(2 * REMOVE_AFTER).await;
         let seen: Vec<_> = events.by_ref().take(7).collect().await;
@@ -23,6 +24,23 @@ fn slow_consumer_gets_the_members_and_a_loss_that_was_accepted_meanwhile() {
         ensure!(seen[5..] == [NodeEvent::DataLost, NodeEvent::DataLossAccepted], "{seen:?}");
         fleet.stop(&instances[0]).await?;
         ensure!(events.next().await.is_none() && !instances[0].node.is_ready(), "the node still appears to run");
+        Ok(())
+    });
+}
+
+#[test]
+fn only_the_first_members_report_an_empty_start() {
+    assert_holds(Setup::default(), async |fleet| {
+        fleet.found(3).await?;
+        fleet.start(1).await;
+        fleet.settle().await?;
+
+        let mut starts = Vec::new();
+        for instance in fleet.instances() {
+            let events = instance.node.events().take_until(Box::pin(fleet.time.sleep(REMOVE_AFTER / 10)));
+            starts.push(events.filter(|event| std::future::ready(*event == NodeEvent::StartedEmpty)).count().await);
+        }
+        ensure!(starts == [1, 1, 1, 0], "{starts:?}");
         Ok(())
     });
 }

@@ -153,3 +153,19 @@ fn write_with_a_past_expiry_does_not_end_quick_retries() {
         instances[1].node.submit(put.with_retry_age(age)).await.map(drop).map_err(|error| error.to_string())
     });
 }
+
+#[test]
+fn lone_member_of_a_zone_warns_before_it_is_full() {
+    assert_holds(small(), async |fleet| {
+        let addresses = fleet.new_addresses(5);
+        let zones = ["a", "a", "b", "b", "c"].map(str::to_owned);
+        fleet.zones.lock().unwrap().extend(addresses.iter().cloned().zip(zones));
+        let instances = fleet.start_all_at(&addresses, HOME).await;
+        fleet.settle().await?;
+        let warned = || instances.iter().map(|instance| instance.has_warning("small_zone")).collect::<Vec<_>>();
+        ensure!(!warned().contains(&true), "an empty member warns");
+
+        add_pressure(&instances[0]).await?;
+        fleet.until("only the lone member warns", || warned() == [false, false, false, false, true]).await
+    });
+}

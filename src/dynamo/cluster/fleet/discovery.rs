@@ -42,8 +42,11 @@ impl<'a> Discovery<'a> {
     /// Checks that an instance of this fleet listens at a seed address. Only then may this node ask it for admission.
     pub(in crate::dynamo::cluster) async fn check(&self, address: &str, timeout: Duration) -> Result<(), CallError> {
         let result = self.fleet.query(address, timeout).await;
+        let is_refused = matches!(&result, Err(ExtensionError::Call(error)) if error.found_no_listener());
+        let is_missing = self.fleet.inner.options.allow_missing_seeds && self.fleet.inner.seeds.is_missing(address);
+
         let mut findings = self.findings.lock();
-        if matches!(&result, Err(ExtensionError::Call(error)) if error.found_no_listener()) {
+        if is_refused || is_missing && result.is_err() {
             findings.vacant_since.entry(address.to_owned()).or_insert_with(|| self.fleet.inner.node.env.clock.now());
         } else {
             findings.vacant_since.remove(address);

@@ -16,6 +16,8 @@ pub struct FleetOptions {
     pub remove_after: Duration,
     /// The response to a possible loss of acknowledged writes (`cluster.on_data_loss`).
     pub on_data_loss: OnDataLoss,
+    /// Whether a fleet may form without a seed name that does not resolve (`cluster.allow_missing_seeds`).
+    pub allow_missing_seeds: bool,
 }
 
 /// A fleet's response to a possible loss of acknowledged writes.
@@ -31,7 +33,12 @@ pub enum OnDataLoss {
 
 impl Default for FleetOptions {
     fn default() -> Self {
-        Self { ephemeral: false, remove_after: Duration::from_secs(20), on_data_loss: OnDataLoss::default() }
+        Self {
+            ephemeral: false,
+            remove_after: Duration::from_secs(20),
+            on_data_loss: OnDataLoss::default(),
+            allow_missing_seeds: false,
+        }
     }
 }
 
