@@ -22,6 +22,7 @@ mod deploys;
 mod events;
 mod growth;
 mod harness;
+mod life;
 mod load;
 mod losses;
 mod meetings;
