@@ -37,7 +37,8 @@ pub enum NodeEvent {
     DataLossAccepted,
     /// This node has discarded its data, and joined its fleet again.
     Rejoined,
-    /// This node is one of the first members of a new fleet, which has no buckets or data yet.
+    /// This node is one of the first members of its fleet, which started without buckets or data. Each of its streams reports
+    /// this once, even if it is opened much later.
     StartedEmpty,
 }
 

@@ -159,7 +159,7 @@ impl Node {
         self.stop(timeout).await.map_err(StopError::into_storage_error)
     }
 
-    /// Shuts down as [`Node::shutdown_within`] does, with an error that tells a failed hand-over from a failed disk.
+    /// Shuts down as [`Node::shutdown_within`] does, with an error that distinguishes a failed hand-over from a failed disk.
     pub async fn stop(&self, timeout: Duration) -> Result<(), StopError> {
         shutdown::stop(self, timeout).await
     }

@@ -38,8 +38,6 @@ struct Peer {
     missed_by_peer: u64,
     /// The key tokens of the latest of those, until the peer has seen them.
     missed_tokens: Vec<u64>,
-    /// The value of `missed_by_peer` that the peer has seen.
-    misses_seen_by_peer: u64,
     /// Whether a status exchange has found no process at the peer's address, since its last message.
     is_gone: bool,
     /// Whether contact has ended while the peer may have been running. It may then have acknowledged writes that no other
@@ -71,7 +69,6 @@ impl Peer {
     /// Drops the tokens that the peer has seen, and returns the gaps that its status reports for the first time.
     fn exchange_misses(&mut self, status: &Status) -> Vec<Gap> {
         let unseen = status.missed_seen.map_or(0, |seen| self.missed_by_peer.saturating_sub(seen));
-        self.misses_seen_by_peer = self.missed_by_peer - unseen;
         self.missed_tokens.drain(..(self.missed_tokens.len() as u64).saturating_sub(unseen) as usize);
         let new = status.missed.saturating_sub(self.missed_by_me);
         self.missed_by_me += new;
@@ -163,11 +160,6 @@ impl Contacts {
         if self.fleet_watermark.as_ref().is_some_and(|watermark| watermark.fetch_max(version, SeqCst) < version) {
             self.record(Gap::Member(because_of));
         }
-    }
-
-    /// Returns whether some peer has missed an invalidation, and has not learned of that.
-    pub(super) fn has_unreported_misses(&self) -> bool {
-        self.lock().values().any(|peer| peer.misses_seen_by_peer < peer.missed_by_peer)
     }
 
     /// Runs on the read itself, because after a pause reads can run before any timer.

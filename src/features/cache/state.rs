@@ -203,14 +203,10 @@ impl Cache {
         self.missed_writes.lock()
     }
 
-    /// Returns the fleet's watermark with which this process rejoins. It covers the writes that owners have missed while this
-    /// member was cut off, because the record of those is discarded.
+    /// Returns the fleet's watermark with which this process rejoins. It covers the writes that this member has acknowledged
+    /// apart from the others, because the record of those is discarded.
     pub(crate) fn watermark_for_rejoin(&self) -> u64 {
-        if self.contacts.has_unreported_misses() {
-            self.contacts.tick() + LEAD
-        } else {
-            self.contacts.fleet_watermark()
-        }
+        self.contacts.tick() + LEAD
     }
 
     /// Returns the version up to which a bucket's values must be dropped.

@@ -73,7 +73,7 @@ fn describe_small_zone(snapshot: &LayoutSnapshot) -> Option<String> {
 
     let own = *sizes.get(me.zone.as_str())?;
     let largest = *sizes.values().max()?;
-    if sizes.len() > usize::from(newest.spec().default_bucket.n_in(&me.region)) || largest < 2 * own {
+    if sizes.len() != usize::from(newest.spec().default_bucket.n_in(&me.region)) || largest < 2 * own {
         return None;
     }
     Some(format!(

@@ -8,7 +8,7 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv as _};
 use serde_json::json;
 
-use super::harness::{Fleet, HOME, Instance, Setup, is_one_cluster};
+use super::harness::{Fleet, HOME, Instance, Setup, addresses, is_one_cluster};
 use super::{Checked, assert_holds};
 use crate::sloppy::SECOND;
 
@@ -239,29 +239,40 @@ fn entries_survive_a_deploy_beside_writes_to_other_keys() {
     }
 }
 
+/// A member whose lookups list only itself removes the others too, and then knows of no owner that misses its deletes.
 #[test]
 fn deletes_through_a_removed_member_take_effect_when_it_rejoins() {
-    assert_holds(Setup::default(), async |fleet| {
-        let instances = fleet.found(3).await?;
-        let (cut_off, others) = instances.split_at(1);
-        fleet.isolate(cut_off);
-        fleet.until("the member is removed", || is_one_cluster(others)).await?;
-        load_all(&others[0]).await?;
-        ensure!(count_values(&others[1]).await? == KEYS, "the cache was not filled");
-        delete_all(&cut_off[0]).await?;
+    for is_misled in [false, true] {
+        assert_holds(Setup::default(), async |fleet| {
+            let instances = fleet.found(3).await?;
+            let (cut_off, others) = instances.split_at(1);
+            fleet.isolate(cut_off);
+            if is_misled {
+                fleet.dns.confine(&addresses(cut_off));
+                fleet.until("the member removes the others", || is_one_cluster(cut_off)).await?;
+            }
+            fleet.until("the member is removed", || is_one_cluster(others)).await?;
+            load_all(&others[0]).await?;
+            ensure!(count_values(&others[1]).await? == KEYS, "the cache was not filled");
+            delete_all(&cut_off[0]).await?;
 
-        fleet.heal();
-        fleet.time.sleep(2 * SECOND).await;
-        for instance in others {
-            let values = count_values(instance).await?;
-            ensure!(values == 0, "{} serves {values} deleted values", instance.address);
-        }
+            fleet.heal();
+            fleet.dns.repair();
+            if is_misled {
+                fleet.settle().await?;
+            }
+            fleet.time.sleep(2 * SECOND).await;
+            for instance in others {
+                let values = count_values(instance).await?;
+                ensure!(values == 0, "{} serves {values} deleted values", instance.address);
+            }
 
-        fleet.settle().await?;
-        load_all(&cut_off[0]).await?;
-        ensure!(count_values(&others[0]).await? == KEYS, "the cache was not filled again");
-        Ok(())
-    });
+            fleet.settle().await?;
+            load_all(&cut_off[0]).await?;
+            ensure!(count_values(&others[0]).await? == KEYS, "the cache was not filled again");
+            Ok(())
+        });
+    }
 }
 
 #[test]

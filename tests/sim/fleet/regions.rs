@@ -18,7 +18,7 @@ fn is_serving(instance: &Instance) -> bool {
 async fn start_guests(fleet: &Fleet, count: usize, remote: &[Instance]) -> Checked<Vec<Instance>> {
     let guests = fleet.start(count).await;
     fleet.isolate(remote);
-    fleet.until("the guests serve", || guests.iter().all(|guest| is_serving(guest))).await?;
+    fleet.until("the guests serve", || guests.iter().all(is_serving)).await?;
     Ok(guests)
 }
 
