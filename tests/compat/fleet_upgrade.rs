@@ -13,11 +13,21 @@ const BUCKETS: [&str; 3] = ["plain", "latest", "atomic"];
 #[tokio::test]
 #[ignore = "needs the released binary; run scripts/test-upgrade"]
 async fn rolling_upgrade_from_0_6_0_of_a_fleet_and_its_rollback_lose_no_write() {
+    roll_forward_and_back(Release::V0_6_0).await;
+}
+
+#[tokio::test]
+#[ignore = "needs the released binary; run scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_7_0_of_a_fleet_and_its_rollback_lose_no_write() {
+    roll_forward_and_back(Release::V0_7_0).await;
+}
+
+async fn roll_forward_and_back(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(3, root.path());
     let current = servers[0].binary.clone();
     for server in &mut servers {
-        server.binary = Release::V0_6_0.binary();
+        server.binary = release.binary();
         server.set("cluster.ephemeral", "true");
     }
     start_all(&mut servers).await;
@@ -46,7 +56,7 @@ async fn rolling_upgrade_from_0_6_0_of_a_fleet_and_its_rollback_lose_no_write() 
             let seeds: Vec<_> =
                 servers.borrow().iter().map(|server| format!("127.0.0.1:{}", server.ports.peer)).collect();
             let mut new = Server::fresh(root.path(), &format!("new-{step}"), &seeds);
-            new.binary = if step < 3 { current.clone() } else { Release::V0_6_0.binary() };
+            new.binary = if step < 3 { current.clone() } else { release.binary() };
             new.set("cluster.ephemeral", "true");
             new.start();
             new.wait_until_ready().await;

@@ -1,5 +1,6 @@
 //! Fleets of `quorate server` processes.
 
+mod busy_deploy;
 mod confinement;
 mod data_loss;
 mod lifecycle;
