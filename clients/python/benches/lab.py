@@ -298,7 +298,8 @@ def row(scenario: Scenario, simulated: Document, real: Measured, *, is_advised: 
 
     share, (low, high) = real.stale_share()
     lab_low, lab_high = simulated["stale"]["ci95"]
-    cells.append(cell(f"{100 * simulated['stale']['share']:.2f} / {100 * share:.2f}", low <= lab_high and lab_low <= high))
+    overlaps = low <= lab_high and lab_low <= high
+    cells.append(cell(f"{100 * simulated['stale']['share']:.2f} / {100 * share:.2f}", overlaps))
     return f"| {' | '.join(cells)} |"
 
 
