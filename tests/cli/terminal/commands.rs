@@ -109,6 +109,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "lab predict -r 4"),
     expect_exit(2, "lab run --fault 'crash n3 at 8s for 5s'"),
     expect_exit(2, "lab advise nowhere --p99 10ms"),
+    expect_exit(1, "lab tune orders --endpoint NOWHERE"),
     expect_exit(1, "get greetings world --endpoint NOWHERE"),
     expect_exit(1, "keys greetings --endpoint NOWHERE"),
     expect_exit(1, "watch greetings --endpoint NOWHERE"),
