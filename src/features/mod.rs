@@ -1,5 +1,5 @@
 //! Services built on the replication core: linearizable and cache buckets, transactions, large collections, watches,
-//! publish and subscribe, change feeds, the list of clients, and usage.
+//! publish and subscribe, change feeds, the folding of shares, the list of clients, and usage.
 //!
 //! Each has its own type, and defines the peer messages that the core does not use. Every node runs all of them,
 //! because any owner may become a proposer.
@@ -10,6 +10,7 @@ pub(crate) mod cache;
 pub(crate) mod clients;
 pub(crate) mod collections;
 pub(crate) mod feed;
+pub(crate) mod folding;
 pub(crate) mod pubsub;
 pub(crate) mod transactions;
 pub(crate) mod usage;

@@ -49,6 +49,7 @@ impl WriteRequest {
             deletes_if_empty: update.deletes_if_empty,
             max_value: rules.max_value,
             ignores_limits: self.ignores_limits,
+            fold: None,
             update,
         })
     }

@@ -47,6 +47,7 @@ pub(crate) use expiry::spawn as spawn_expiry;
 pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, execute_gc_step};
 pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait_for as wait_for_hints};
 pub(crate) use indexes::spawn as spawn_indexing;
+pub(crate) use pacer::Priority;
 pub(crate) use purge::spawn as spawn_purging;
 pub(crate) use reclaim::spawn as spawn_reclaiming;
 pub(crate) use recovery::spawn as spawn_recovery;

@@ -16,7 +16,7 @@ use crate::protocol::types::sync::Mutex;
 
 /// The share of time that a step's worker gets while it yields.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Priority {
+pub(crate) enum Priority {
     /// Work that restores replicas or must keep up with the clients' writes. Each task works a third of the time.
     High,
     /// Work that copies much data. Each task works a sixth of the time, and less while commits are slow.

@@ -60,7 +60,7 @@ impl WorkerRegistry {
 
     /// Registers a worker with a one-sentence description and, if it supports one, a rate limit in bytes per second (0
     /// is unlimited).
-    pub(super) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
+    pub(crate) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
         let clock = Arc::clone(&self.clock);
         let orders = watch::Sender::default();
         let log = Mutex::default();
@@ -212,7 +212,7 @@ impl Worker {
     }
 
     /// Yields to clients after a step that took `worked`. Call only at a safe point.
-    pub(super) async fn rest(&self, priority: Priority, worked: Duration) {
+    pub(crate) async fn rest(&self, priority: Priority, worked: Duration) {
         self.inner.pacer.rest(priority, worked).await;
     }
 
@@ -228,14 +228,14 @@ impl Worker {
     }
 
     /// Subscribes to manual triggers. Each loop of a worker needs its own signal.
-    pub(super) fn run_signal(&self) -> RunSignal {
+    pub(crate) fn run_signal(&self) -> RunSignal {
         let orders = self.inner.control.subscribe();
         let seen_runs = orders.borrow().runs;
         RunSignal { orders, seen_runs }
     }
 
     /// Sleeps for `time` or until triggered, then waits out any pause. Returns whether the worker was triggered.
-    pub(super) async fn wait_for_next_run(&self, signal: &mut RunSignal, time: Duration) -> bool {
+    pub(crate) async fn wait_for_next_run(&self, signal: &mut RunSignal, time: Duration) -> bool {
         let triggered = tokio::select! {
             biased;
             () = signal.triggered() => true,
@@ -246,7 +246,7 @@ impl Worker {
     }
 
     /// Marks the worker as running until the returned guard is dropped.
-    pub(super) fn begin(&self) -> RunGuard {
+    pub(crate) fn begin(&self) -> RunGuard {
         let mut log = self.lock();
         log.running += 1;
         log.progress = None;
@@ -266,7 +266,7 @@ impl Worker {
 }
 
 /// A receiver of a worker's manual triggers.
-pub(super) struct RunSignal {
+pub(crate) struct RunSignal {
     orders: watch::Receiver<WorkerControl>,
     seen_runs: u64,
 }
@@ -284,7 +284,7 @@ impl RunSignal {
 }
 
 /// Guard that records the end of a worker run when dropped.
-pub(super) struct RunGuard {
+pub(crate) struct RunGuard {
     worker: Worker,
 }
 

@@ -72,6 +72,7 @@ pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub use shard::{MergeCause, MergeRequest};
 pub use upkeep::audit::{Audit, audit};
 pub(crate) use upkeep::census::Size;
+pub(crate) use upkeep::class::bucket_prefix;
 pub(crate) use upkeep::delete::PurgeCursor;
 pub use upkeep::delete::{BucketFn, DigestPage};
 pub(crate) use upkeep::expiry::expire_early;

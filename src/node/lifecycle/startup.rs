@@ -26,6 +26,7 @@ use crate::features::atomic::Proposer;
 use crate::features::cache::Cache;
 use crate::features::collections::Collections;
 use crate::features::feed::Feeds;
+use crate::features::folding;
 use crate::features::pubsub::Broker;
 use crate::features::transactions::Transactor;
 use crate::features::usage::Usage;
@@ -202,6 +203,9 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let feeds = Feeds::start(&context, &proposer, drift);
     let transactor = Transactor::start(&context, &proposer, &cache, node_options.resources.responses);
     let collections = Collections::start(&context, &proposer, &transactor);
+    if is_fleet {
+        folding::start(&context, &coordinator, &worker_registry, config.cluster.idempotency_window);
+    }
     let inspector = Inspector::new(&context, &gossiper, &cache);
     let timing = coordinator.clone();
     let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());

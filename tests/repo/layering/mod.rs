@@ -22,7 +22,10 @@ const FOLDERS: [(&str, &[&str]); 11] = [
     ("datatypes", &["btree", "redis", "atomic", "transactions"]),
     ("kv", &["*"]),
     ("dynamo", &["replica", "peers", "cluster", "repair", "coordinator", "service"]),
-    ("features", &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed", "clients", "usage"]),
+    (
+        "features",
+        &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed", "folding", "clients", "usage"],
+    ),
     ("server", &["listener", "http", "redis"]),
     ("client", &["*"]),
     ("node", &["inspect", "*"]),

@@ -37,7 +37,7 @@ pub(in crate::dynamo::replica) fn bucket_prefix_of(stored: &Bytes) -> Bytes {
 }
 
 /// Builds the storage key prefix of a bucket in a partition.
-pub(in crate::dynamo::replica) fn bucket_prefix(partition: PartitionId, bucket: &Bucket) -> Bytes {
+pub(crate) fn bucket_prefix(partition: PartitionId, bucket: &Bucket) -> Bytes {
     let name = bucket.as_str().as_bytes();
     let at = partition.0.to_be_bytes();
     [&at[..], &[u8::try_from(name.len()).unwrap_or(u8::MAX)], name].concat().into()

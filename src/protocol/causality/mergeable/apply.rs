@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::entry::{Entry, Head, LONG_AGO};
+use super::fold::Fold;
 use super::ledger::{Increment, Item, Request, stamp_of_retry};
 use super::state::{Lifetime, State, Stored};
 use super::{DataType, Update, context};
@@ -17,7 +18,7 @@ use crate::protocol::causality::{
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
-/// Maximum entries of one key. Concurrent updates can exceed it together.
+/// Maximum members or fields of one key. Concurrent updates can exceed it together.
 pub(crate) const MAX_ENTRIES: usize = 10_000;
 
 /// Metadata entries of a write that is an update: the [`Command`] as JSON, and its data type. Neither is stored.
@@ -38,6 +39,8 @@ pub(crate) struct Command {
     /// Whether a set or map may exceed [`MAX_ENTRIES`], and a counter 64 bits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignores_limits: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fold: Option<Fold>,
 }
 
 /// The actor that applies an update, and its clocks.
@@ -101,6 +104,7 @@ impl Command {
             deletes_if_empty: true,
             max_value: u64::MAX,
             ignores_limits: true,
+            fold: None,
         }
     }
 
@@ -138,12 +142,17 @@ impl Command {
             }
             _ => std::borrow::Cow::Borrowed(local.context()),
         };
-        let entries_before = state.entries.len();
+        let added = self.update.add.len() + self.update.set.len() + self.update.increments().count();
+        let may_exceed_limit = state.entries.len() + added > MAX_ENTRIES && !self.ignores_limits;
+        let max_names = if may_exceed_limit { Some(state.count_names().max(MAX_ENTRIES)) } else { None };
         let previous = state.lifetime;
         let was_deleted = previous.is_none() || state.has_outlived_delete();
         let next_stamp = writer.stamp.max(local.greatest_stamp().unwrap_or_default().next());
         let mut edit = Edit { state, writer, request, next_stamp, added: Vec::new() };
         edit.remove(&self.update, &covered)?;
+        if let Some(fold) = self.fold.as_ref().filter(|fold| fold.folder == writer.actor.0) {
+            edit.state.fold(&fold.retired, next_stamp, writer.idempotency_window);
+        }
 
         let began = previous.map_or(writer.now, |lifetime| lifetime.began.min(writer.now));
         let expiry_set = if self.keeps_expiry { Stamp(0) } else { next_stamp };
@@ -159,8 +168,11 @@ impl Command {
         edit.increment(self)?;
 
         let entries = edit.state.entries.len();
-        if entries > MAX_ENTRIES && entries > entries_before && !self.ignores_limits {
-            return Err(Rejection::TooManyEntries(entries));
+        if let Some(max_names) = max_names {
+            let names = edit.state.count_names();
+            if names > max_names {
+                return Err(Rejection::TooManyEntries(names));
+            }
         }
         if self.update.adds() && self.data_type != DataType::Counter {
             let bytes = edit.state.to_json().len();
@@ -189,6 +201,7 @@ struct Edit<'a> {
 impl<'a> Edit<'a> {
     /// Drops the entries that the update removes or replaces, and those that have expired.
     fn remove(&mut self, update: &Update, covered: &VersionVector) -> Result<(), Rejection> {
+        let read_at = covered.greatest_stamp().unwrap_or_default().wall();
         let mut kept = Vec::with_capacity(self.state.entries.len() + 1);
         for stored in std::mem::take(&mut self.state.entries) {
             let Stored { dot, entry, .. } = stored;
@@ -197,7 +210,12 @@ impl<'a> Edit<'a> {
             let removed_through = match entry {
                 _ if !self.state.is_current(&stored) => Some(dot.stamp),
                 Entry::Member(_) | Entry::Field { .. } if is_replaced => Some(dot.stamp),
-                _ if is_replaced || update.clear || update.remove.contains(name) => covered.get(dot.actor),
+                _ if is_replaced || update.clear || update.remove.contains(name) => {
+                    if self.state.horizon_of(&stored).is_some_and(|horizon| read_at < horizon) {
+                        return Err(Rejection::ContextOutdated);
+                    }
+                    covered.get(dot.actor)
+                }
                 _ => None,
             };
             if let (Entry::Share { first, total, .. }, Some(through)) = (entry, removed_through) {

@@ -87,6 +87,16 @@ struct Deduction {
     written_at: Wall,
 }
 
+/// The progress of a [fold](super::fold). It is stored in its target's deduction, as a `through` after the share's last
+/// increment and as the time of writing. Older releases apply such a deduction like any other.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FoldMark {
+    /// The timestamp of the latest step.
+    pub(super) stamp: Stamp,
+    /// The time of the step before.
+    pub(super) horizon: Wall,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Ledger {
     /// Sorted, oldest first.
@@ -106,6 +116,22 @@ impl Ledger {
     fn deduct(&mut self, share: ShareId, deduction: Deduction) {
         let stored = self.deductions.entry(share).or_insert(deduction);
         *stored = deduction.max(*stored);
+    }
+
+    /// Returns the mark of a share whose last increment has the timestamp `last`.
+    pub(super) fn fold_mark(&self, share: ShareId, last: Stamp) -> Option<FoldMark> {
+        let deduction = self.deductions.get(&share).filter(|deduction| deduction.through > last)?;
+        Some(FoldMark { stamp: deduction.through, horizon: deduction.written_at })
+    }
+
+    /// Sets the whole amount to subtract from a share, including its duplicates that are still in the log.
+    pub(super) fn set_fold_mark(&mut self, share: ShareId, amount: i128, mark: FoldMark) {
+        let deduction = self.deductions.entry(share).or_default();
+        *deduction = Deduction { reset: deduction.reset, through: mark.stamp, amount, written_at: mark.horizon };
+    }
+
+    pub(super) fn forget_deduction(&mut self, share: ShareId) {
+        self.deductions.remove(&share);
     }
 
     pub(super) fn has_deductions(&self) -> bool {

@@ -8,6 +8,7 @@
 mod apply;
 mod context;
 mod entry;
+mod fold;
 mod ledger;
 mod state;
 #[cfg(test)]
@@ -17,6 +18,7 @@ mod update;
 pub(crate) use apply::{Applied, Command, Rejection, Writer};
 pub(crate) use context::{client_context, floor_of_context, removal_context, session_floor};
 pub(crate) use entry::LONG_AGO;
+pub(crate) use fold::{Fold, MAX_FOLD_TIME};
 pub(crate) use state::State;
 pub use update::Update;
 #[cfg(feature = "cli")]

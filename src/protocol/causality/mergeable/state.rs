@@ -129,6 +129,11 @@ impl<'a> State<'a> {
         self.entries.iter().filter(|stored| self.is_current(stored))
     }
 
+    /// Returns the number of members or fields. One can have several entries.
+    pub(super) fn count_names(&self) -> usize {
+        self.current_entries().map(|stored| stored.entry.name()).collect::<BTreeSet<_>>().len()
+    }
+
     /// Returns the fields whose names are `wanted`.
     pub(super) fn fields(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<&'a str, Field<'a>> {
         let cancelled = self.ledger.cancelled();

@@ -17,6 +17,8 @@ use crate::protocol::causality::{
 };
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
+mod folding;
+
 const START: u64 = 1_800_000_000_000;
 
 /// One replica of one key.
@@ -56,9 +58,14 @@ impl Replica {
         update.check(self.data_type).unwrap();
         let data_type = self.data_type;
         let keeps_expiry = with.ttl_ms.is_none();
-        let now = Wall(START + with.at);
+        let max_value = 1 << 20;
         let command =
-            Command { data_type, update, keeps_expiry, deletes_if_empty, max_value: 1 << 20, ignores_limits: false };
+            Command { data_type, update, keeps_expiry, deletes_if_empty, max_value, ignores_limits: false, fold: None };
+        self.apply(&command, with)
+    }
+
+    fn apply(&mut self, command: &Command, with: With) -> Result<bool, Rejection> {
+        let now = Wall(START + with.at);
         let payload = Payload { expires_at: with.ttl_ms.map(|ttl| Wall(now.0 + ttl)), ..command.to_payload(now) };
         let write = Write {
             supersedes: with.context.map_or(Supersedes::Tombstones, Supersedes::Covered),
