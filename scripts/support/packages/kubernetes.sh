@@ -130,9 +130,8 @@ test_fleet() {
   start_writer client http://regional-tier.towns.svc.cluster.local:8000/towns/KEY/visitors
   step "rolling out an update"
   without_failures client change kubectl rollout restart "$WORKLOAD"
-  # With more pods, slow emulated machines miss heartbeats and the time limit of a shutdown.
-  step "scaling to four pods and back"
-  without_failures client change kubectl scale "$WORKLOAD" --replicas 4
+  step "scaling to six pods and back"
+  without_failures client change kubectl scale "$WORKLOAD" --replicas 6
   without_failures client change kubectl scale "$WORKLOAD" --replicas 3
   step "draining a worker"
   without_failures client drain_a_worker change true

@@ -70,6 +70,21 @@ impl From<StoresClosed> for Error {
     }
 }
 
+/// The refusal of a cache write by a member that the others may remove. They would never learn of the write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "this node has not heard from a majority of its fleet for {}s and may be removed, so it refuses to write to a cache; \
+     use another node",
+    .0.as_secs()
+)]
+pub(crate) struct CachesFenced(Duration);
+
+impl From<CachesFenced> for Error {
+    fn from(fenced: CachesFenced) -> Self {
+        Self::refused(ErrorCode::QuorumUnavailable, fenced.to_string())
+    }
+}
+
 /// This node's part in its fleet. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Fleet {
@@ -87,6 +102,8 @@ struct Inner {
     majority_at: AtomicU64,
     /// Whether this member is cut off together with so many others that the rest cannot safely remove them.
     is_needed: AtomicBool,
+    /// Whether the last round of queries has found no majority, and no other side of a cut that could go on without this one.
+    is_irremovable: AtomicBool,
     memory: Mutex<FleetMemory>,
     /// Whether this process has served writes that its new history may lack, and has yet to see the stores closed.
     must_mark_loss: AtomicBool,
@@ -106,6 +123,7 @@ impl Fleet {
         memory: FleetMemory,
     ) -> Self {
         node.metrics.fleet.rejoins.inc_by(memory.rejoins);
+        node.replica.identity().clock().confirm_without_majority();
         let inner = Inner {
             node: node.clone(),
             options,
@@ -115,6 +133,7 @@ impl Fleet {
             survey: Mutex::default(),
             majority_at: AtomicU64::new(0),
             is_needed: AtomicBool::new(false),
+            is_irremovable: AtomicBool::new(false),
             memory: Mutex::new(memory),
             must_mark_loss: AtomicBool::new(false),
             followed: Mutex::default(),
@@ -190,6 +209,16 @@ impl Fleet {
             || snapshot.is_guest() && !self.own_report().has_majority;
         if is_fenced && is_weak(newest) && !node.env.buggify.injects(Bug::NoFence) {
             return Err(StoresClosed::Fenced(isolated_for));
+        }
+        Ok(())
+    }
+
+    /// Checks that this node may acknowledge a write to a cache without a backing bucket.
+    pub(crate) fn check_cache_writes(&self) -> Result<(), CachesFenced> {
+        let isolated_for = self.time_without_majority();
+        let fence_after = self.inner.options.fence_after().min(URGENT_IF_SILENT / 2);
+        if isolated_for >= fence_after && !self.inner.is_irremovable.load(Ordering::Acquire) {
+            return Err(CachesFenced(isolated_for));
         }
         Ok(())
     }

@@ -40,7 +40,6 @@ use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
-use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::PendingTransfer;
 use crate::protocol::types::sync::Mutex;
@@ -176,7 +175,7 @@ impl Transfers {
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
         {
             let mut progress = self.inner.progress.lock();
-            if progress.layout < placed_since(&snapshot) {
+            if progress.layout < snapshot.chain.placed_since() {
                 *progress = Progress { total: left, began: Some(env.clock.now()), ..Progress::default() };
             }
             progress.layout = layout;
@@ -199,8 +198,12 @@ impl Transfers {
         };
         // A source's release decides whether it is the only one, so wait for the gossip of each.
         gains.retain(|gain| gain.sources.iter().all(|source| view.confirmations_of(*source).is_some()));
-        let jobs = schedule_transfers(&gains).into_iter().filter(|(_, source)| ready(source));
-        let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.collect();
+        let mut jobs = schedule_transfers(&gains);
+        if snapshot.newest().fleet().is_some() {
+            let leaving = snapshot.newest().leaving().map(|member| member.store).collect();
+            jobs = majorities_first(jobs, &leaving, snapshot.newest().spec().default_bucket.n.into());
+        }
+        let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.into_iter().filter(|(_, source)| ready(source)).collect();
         // Choose each job when a slot is free, because a source can become degraded during the round.
         let jobs = std::iter::from_fn(move || {
             let up = self.inner.peers.up();
@@ -316,7 +319,7 @@ impl Transfers {
             |reason: String| TransferError::Failed(format!("transfer from {}: {reason}", layout_manager.name(source)));
         let activity = layout_manager.transfer_activity();
         // Resume from this placement's checkpoint, if any.
-        let since = layout_manager.snapshot().map_or(layout, |snapshot| placed_since(&snapshot));
+        let since = layout_manager.snapshot().map_or(layout, |snapshot| snapshot.chain.placed_since());
         let mut after = self
             .load_checkpoint(&resume_key(partition, source))
             .filter(|(_, candidate)| (since..=layout).contains(candidate))
@@ -530,11 +533,6 @@ fn skip_unmoved_buckets(snapshot: &LayoutSnapshot, partition: PartitionId, page:
     }
 }
 
-/// Returns the oldest live version from which on all layouts have the same placement.
-fn placed_since(snapshot: &LayoutSnapshot) -> u64 {
-    snapshot.chain.distinct_live().last().map_or(0, Layout::version)
-}
-
 /// Orders transfers so that a partition's sources are read one after another, and later ones send only differences.
 /// Rotates the first source to spread the load.
 fn schedule_transfers(gains: &[PendingTransfer]) -> Vec<(PartitionId, StoreId)> {
@@ -546,6 +544,32 @@ fn schedule_transfers(gains: &[PendingTransfer]) -> Vec<(PartitionId, StoreId)> 
         })
     };
     (0..max).flat_map(transfers_in_round).collect()
+}
+
+/// Moves to the front the transfers that a partition with `n` replicas needs to keep a majority if the `leaving` members are
+/// killed.
+fn majorities_first(
+    jobs: Vec<(PartitionId, StoreId)>,
+    leaving: &BTreeSet<StoreId>,
+    n: usize,
+) -> Vec<(PartitionId, StoreId)> {
+    let mut uncopied = BTreeMap::<PartitionId, usize>::new();
+    for (partition, source) in &jobs {
+        *uncopied.entry(*partition).or_default() += usize::from(leaving.contains(source));
+    }
+
+    let mut urgent = Vec::new();
+    let mut others = Vec::new();
+    for (partition, source) in jobs {
+        let uncopied = uncopied.entry(partition).or_default();
+        if leaving.contains(&source) && 2 * *uncopied >= n {
+            *uncopied -= 1;
+            urgent.push((partition, source));
+        } else {
+            others.push((partition, source));
+        }
+    }
+    [urgent, others].concat()
 }
 
 /// Removes the first transfer whose source is not degraded, or else the first of all.

@@ -1,6 +1,7 @@
 //! Keeps the verdict on this node's wall clock, and voids it as soon as that clock steps against the monotonic one.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::platform::env::Clock;
@@ -48,11 +49,17 @@ pub(crate) struct Judgement {
 pub(crate) struct ClockStatus {
     clock: Arc<dyn Clock>,
     latest: Mutex<Option<Judgement>>,
+    needs_majority: AtomicBool,
 }
 
 impl ClockStatus {
     pub(super) fn new(clock: &Arc<dyn Clock>) -> Self {
-        Self { clock: Arc::clone(clock), latest: Mutex::default() }
+        Self { clock: Arc::clone(clock), latest: Mutex::default(), needs_majority: AtomicBool::new(true) }
+    }
+
+    /// Lets a right clock count as confirmed during a cut too. A fleet cannot keep expired data until the cut heals.
+    pub(crate) fn confirm_without_majority(&self) {
+        self.needs_majority.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn set(&self, judgement: Judgement) {
@@ -69,13 +76,12 @@ impl ClockStatus {
         ClusterTime { wall: now.wall, verdict: self.judgement(now).map_or(ClockVerdict::Unknown, |it| it.verdict) }
     }
 
-    /// Returns whether a majority has recently found the clock right.
+    /// Returns whether the clock is right, and a majority has recently found so if that is needed.
     pub(super) fn is_confirmed(&self) -> bool {
         let now = ClockPair::read(&*self.clock);
         self.judgement(now).is_some_and(|latest| {
-            latest.verdict == ClockVerdict::Right
-                && latest.is_by_majority
-                && now.mono.since(latest.at.mono) <= CONFIRMATION_TTL
+            let has_majority = latest.is_by_majority && now.mono.since(latest.at.mono) <= CONFIRMATION_TTL;
+            latest.verdict == ClockVerdict::Right && (has_majority || !self.needs_majority.load(Ordering::Relaxed))
         })
     }
 }

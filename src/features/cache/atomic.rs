@@ -146,6 +146,7 @@ impl Cache {
         if operation.step().is_some_and(Step::is_on_slot) {
             return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.peers.clock().now().estimate()));
         }
+        let _writing = self.stop.track_write();
         let required = Required::new(target, level)?;
         self.peers.clock().settled(deadline.since(self.env.clock.now())).await;
         // A blind write needs only a higher version than the other owners' copies of a key that is missing here.

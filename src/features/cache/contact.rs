@@ -40,6 +40,8 @@ struct Peer {
     missed_tokens: Vec<u64>,
     /// Whether a status exchange has found no process at the peer's address, since its last message.
     is_gone: bool,
+    /// Whether the peer has reported its last write.
+    has_stopped: bool,
     /// Whether contact has ended while the peer may have been running. It may then have acknowledged writes that no other
     /// node knows of.
     may_hide_writes: bool,
@@ -195,7 +197,7 @@ impl Contacts {
         if now.0 >= self.next_expiry.load(SeqCst) {
             for (store, peer) in peers.iter_mut() {
                 if peer.contact_until.take_if(|until| *until <= now).is_some() {
-                    peer.may_hide_writes |= !peer.is_gone;
+                    peer.may_hide_writes |= !peer.is_gone && !peer.has_stopped;
                     self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_LOST_CONTACT);
                 }
             }
@@ -248,6 +250,7 @@ impl Contacts {
         self.extend_contact(peer);
         peer.lacks_status = status.is_none();
         let Some(status) = status else { return };
+        peer.has_stopped |= status.has_stopped;
         self.raise_fleet_watermark(status.fleet_watermark, from);
         // The previous process may have had invalidations and counts that it never sent.
         if peer.boot.replace(status.boot).is_some_and(|boot| boot != status.boot) {

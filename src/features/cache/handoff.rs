@@ -205,7 +205,7 @@ pub(super) fn start(cache: &Arc<Cache>, entries: Vec<Departing>) {
 }
 
 /// Waits until a member that has left has passed on its entries.
-pub(crate) async fn finish_handoff(cache: &Arc<Cache>) {
+pub(super) async fn finish_handoff(cache: &Arc<Cache>) {
     cache.maintain();
     while cache.handoff.running.load(Ordering::Acquire) > 0 {
         cache.env.clock.sleep(RETRY_DELAY).await;

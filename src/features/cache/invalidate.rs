@@ -121,12 +121,15 @@ impl Cache {
             let marker = change.to_marker();
             let (confirm, confirmation) = oneshot::channel();
             delivery.pending.push((owner, confirmation));
+            let writing = self.stop.track_write();
             self.env.tasks.spawn(async move {
                 let prompt = this.env.timeout(CONTACT_TIME, &mut call).await;
                 if !matches!(prompt, Ok(Ok(1..))) {
                     this.metrics.cache.lost_invalidations.inc();
                     this.record_miss(&target, &marker, owner);
                 }
+                drop(writing);
+
                 let reply = match prompt {
                     Ok(reply) => reply,
                     Err(_) => call.await,

@@ -144,6 +144,10 @@ impl Cache {
                 (withdraws.then(CacheRecord::default), Some(error))
             }
         };
+
+        // The key may have moved during the load.
+        let current = self.bucket(&target.bucket.name).filter(|current| current.namespace == target.bucket.namespace);
+        let target = Target::new(current.as_ref().unwrap_or(&target.bucket), &target.key);
         if let Some(finished) = self.table.finish(&target, load.id, record.clone(), error.clone()) {
             if finished.supersedes.is_some() {
                 self.report_change(&target);

@@ -191,6 +191,9 @@ pub(crate) struct Status {
     /// In a fleet, a version up to which any value may have been replaced by a write whose record is lost.
     #[prost(uint64, tag = "8")]
     pub(crate) fleet_watermark: u64,
+    /// Whether the sender will acknowledge no further write, so that `missed` is final.
+    #[prost(bool, tag = "9")]
+    pub(crate) has_stopped: bool,
 }
 
 impl Extension for Status {

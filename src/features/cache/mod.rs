@@ -33,6 +33,7 @@ mod shared_runs;
 mod sizes;
 mod state;
 mod status;
+mod stop;
 mod suspicion;
 mod table;
 mod unconfirmed;
@@ -40,7 +41,6 @@ mod write;
 
 pub(crate) use backing::CacheHost;
 pub(crate) use catalog::{CacheBucket, Source};
-pub(crate) use handoff::finish_handoff;
 pub use options::CacheOptions;
 pub(crate) use origin::check_origin;
 pub(crate) use settings::{DEFAULT_TTL, parse_settings};

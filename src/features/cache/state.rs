@@ -17,6 +17,7 @@ use super::handoff::{self, Departing, Handoff};
 use super::missed::MissedWrites;
 use super::options::CacheOptions;
 use super::origin::Origins;
+use super::stop::Stop;
 use super::suspicion::Suspicion;
 use super::table::Table;
 use super::unconfirmed::{LEAD, UnconfirmedWrites};
@@ -62,6 +63,7 @@ pub(crate) struct Cache {
     settings: BucketSettingsManager,
     catalog: ArcSwap<Catalog>,
     pub(super) handoff: Handoff,
+    pub(super) stop: Stop,
     last_sweep: Mutex<(Arc<Catalog>, Mono)>,
     last_guests: Mutex<Vec<StoreId>>,
 }
@@ -104,6 +106,7 @@ impl Cache {
             settings: settings.clone(),
             catalog: ArcSwap::default(),
             handoff: Handoff::default(),
+            stop: Stop::default(),
             last_sweep: Mutex::default(),
             last_guests: Mutex::default(),
         }))

@@ -61,7 +61,7 @@ impl Cache {
         if self.catalog().buckets.is_empty() { Vec::new() } else { self.peers.guests().added_to(self.other_members()) }
     }
 
-    async fn exchange_status(&self, store: StoreId) {
+    pub(super) async fn exchange_status(&self, store: StoreId) {
         let reply = self.peers.send(store, &self.status_for(store), STATUS_TIMEOUT).await;
         match &reply {
             Ok(status) => self.contacts.on_message(store, Some(status)),
@@ -71,9 +71,11 @@ impl Cache {
     }
 
     pub(super) fn status_for(&self, store: StoreId) -> Status {
+        // Read before the misses, so that they include those of the last write.
+        let has_stopped = self.has_stopped();
         let catalog = self.catalog();
         let status = self.contacts.status_for(store, self.boot, catalog.version.layout);
-        Status { knows_settings: !catalog.lacks_settings, ..status }
+        Status { knows_settings: !catalog.lacks_settings, has_stopped, ..status }
     }
 
     /// Waits briefly until the members have reported that they know a new cache. Before that they may not announce the

@@ -48,6 +48,7 @@ impl Cache {
         options: &WriteOptions,
         first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
+        let _writing = self.stop.track_write();
         let target = Target::new(bucket, key);
         let began = self.env.clock.now();
         let wall = self.peers.clock().now().estimate();

@@ -11,7 +11,7 @@ use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::protocol::ring::exclusion::{mark_empty, only_excludes};
-use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::ring::{BucketSettings, Layout, LayoutError, Release};
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
 /// The result of a check that has not refused the change.
@@ -41,11 +41,23 @@ impl<'a> EmptinessCheck<'a> {
 
     pub(super) fn is_needed(&self, snapshot: &LayoutSnapshot, next: &Layout) -> bool {
         self.hides_keys(snapshot.newest(), next)
+            || self.can_open(snapshot.newest(), next)
             || !matches!(Shortcut::of(self.node, snapshot, next, self.bucket), Shortcut::None)
     }
 
     fn hides_keys(&self, newest: &Layout, next: &Layout) -> bool {
         next.settings(self.bucket).hides(newest.settings(self.bucket))
+    }
+
+    /// Returns whether `next` creates a store under a name that a fleet's loss has closed. If it has no keys, it is new.
+    fn can_open(&self, newest: &Layout, next: &Layout) -> bool {
+        let settings = next.settings(self.bucket);
+        let is_created = settings.is_configured() && !newest.settings(self.bucket).is_configured();
+        let releases = self.node.layout_manager.releases();
+        is_created
+            && !settings.kind().is_cache()
+            && next.closed_partitions(Some(self.bucket)) > 0
+            && newest.members().iter().all(|member| releases.of(newest, member.store) >= Some(Release::LOSS_SCOPES))
     }
 
     /// Fails if `next` would hide keys, or if too few members respond to rule that out.
@@ -60,7 +72,8 @@ impl<'a> EmptinessCheck<'a> {
             Shortcut::None | Shortcut::MarkLater => false,
             Shortcut::Mark => true,
         };
-        if !hides_keys && !can_mark {
+        let can_open = self.can_open(newest, &next);
+        if !hides_keys && !can_mark && !can_open {
             return Ok(Checked::Passed(next));
         }
         let is_deleted = !next.settings(bucket).is_configured();
@@ -98,13 +111,18 @@ impl<'a> EmptinessCheck<'a> {
             self.ignores_unreachable || snapshot.chain.region_with_quorum_of(&absent, bucket).is_none()
         };
         let next = if can_mark && is_empty { self.marked(&next)? } else { next };
+        let next = if can_open && is_empty { next.with_open_bucket(bucket).map_err(internal_error)? } else { next };
         survey.keep_fences();
         Ok(Checked::Passed(next))
     }
 
     fn marked(&self, next: &Layout) -> Result<Layout, Error> {
-        mark_empty(next, self.bucket).map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))
+        mark_empty(next, self.bucket).map_err(internal_error)
     }
+}
+
+fn internal_error(error: LayoutError) -> Error {
+    Error::refused(ErrorCode::Internal, error.to_string())
 }
 
 fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Error {

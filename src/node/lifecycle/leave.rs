@@ -3,6 +3,7 @@
 //! The leaving node proposes both layouts itself: one that gives it no partitions, and one that drops it. In a fleet the
 //! first also covers every other member that is leaving, so that no data moves twice.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,15 +12,14 @@ use tracing::{debug, info, warn};
 use super::drain;
 use super::stop_error::HandOverError;
 use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
-use crate::features::cache::finish_handoff;
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
-use crate::protocol::ring::{Member, change};
-use crate::protocol::types::Mono;
+use crate::protocol::ring::{Layout, Member, change, drops_majority};
+use crate::protocol::types::{Mono, StoreId};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -72,6 +72,7 @@ pub(super) async fn leave_fleet(
         let mut departure = Departure::begin(services).await;
         // Whatever the result, the others must see that this node does not stay.
         departure.is_final = true;
+        node.cache.begin_stop();
         tokio::select! {
             biased;
             () = departure.persist(&mut obstacle) => return true,
@@ -84,7 +85,7 @@ pub(super) async fn leave_fleet(
     let has_left = node.env.timeout(timeout, leaving).await;
     if matches!(has_left, Ok(true)) {
         let _timed_out =
-            node.env.timeout((began + timeout).since(node.env.clock.now()), finish_handoff(&node.cache)).await;
+            node.env.timeout((began + timeout).since(node.env.clock.now()), node.cache.finish_stop()).await;
         return Ok(());
     }
     let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
@@ -226,11 +227,8 @@ impl<'a> Departure<'a> {
         if !self.are_settings_handed_over(snapshot) {
             return Progress::Waiting;
         }
-        let up = node.peers.up();
-        let leaves_too = |store| up.is_up(store) && node.fleet.as_ref().is_some_and(|fleet| fleet.is_leaving(store));
-        let members = snapshot.newest().members().iter().map(|member| member.store);
-        let leaving = members.filter(|store| *store == snapshot.me || leaves_too(*store));
-        let Err(error) = self.services.layouts.decommission(leaving.collect()).await else { return Progress::Waiting };
+        let leaving = self.leaving_together(snapshot).into_iter().collect();
+        let Err(error) = self.services.layouts.decommission(leaving).await else { return Progress::Waiting };
         let is_overtaken = node.layout_manager.snapshot().is_none_or(|current| !current.routes_like(snapshot));
         if is_overtaken || error.code == ErrorCode::LayoutConflict {
             Progress::Waiting
@@ -240,6 +238,25 @@ impl<'a> Departure<'a> {
             Progress::Blocked(Error { detail: detail.into(), ..error })
         } else {
             Progress::Blocked(error)
+        }
+    }
+
+    /// Returns this node and the other stopping members of a fleet. Some must wait for a later layout if one that drops
+    /// most of a bucket's replicas would end its feed.
+    fn leaving_together(&self, snapshot: &LayoutSnapshot) -> BTreeSet<StoreId> {
+        let newest = snapshot.newest();
+        let up = self.node.peers.up();
+        let leaves_too = |store| up.is_up(store) && self.node.fleet.as_ref().is_some_and(|it| it.is_leaving(store));
+        let members = newest.members().iter().map(|member| member.store);
+        let mut others: Vec<StoreId> = members.filter(|store| *store != snapshot.me && leaves_too(*store)).collect();
+
+        loop {
+            let leaving = others.iter().copied().chain([snapshot.me]).collect();
+            let ends_feed = |next: Layout| newest.feeds().any(|(bucket, _)| drops_majority(newest, &next, bucket));
+            let has_feeds = newest.feeds().next().is_some();
+            if !(has_feeds && change::leave(&snapshot.chain, &leaving).is_ok_and(ends_feed)) || others.pop().is_none() {
+                return leaving;
+            }
         }
     }
 

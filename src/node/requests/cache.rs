@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
 use super::store::StoreRequests;
 use crate::dynamo::replica::Change;
@@ -169,7 +170,12 @@ impl CacheRequests {
         let remaining =
             |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.clock().now().estimate().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
-        self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }, first_attempt).await
+
+        let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
+        let options = WriteOptions { ttl, ..options };
+        let answer = self.node.cache.write(&bucket, &id.key, value, &options, first_attempt).await?;
+        admitted.confirm()?;
+        Ok(answer)
     }
 
     /// Makes a delete without a context supersede what the cache would load at its read level. If that level is unavailable,

@@ -1,8 +1,7 @@
-//! The checks around a request to a store bucket of a fleet.
+//! The checks around a request to a bucket of a fleet.
 //!
 //! A request is checked again when it ends, because the node may have been paused, or have learned of a loss, meanwhile.
 
-use crate::dynamo::cluster::StoresClosed;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use crate::node::state::NodeState;
 use crate::protocol::quorum::Level;
@@ -36,7 +35,7 @@ impl StoreAccess {
         Self { level: options.w, is_sloppy: options.sloppy, durable: options.durable, is_write: true }
     }
 
-    /// Checks that a request for one key may begin. Outside a fleet, and in a cache bucket, it always may.
+    /// Checks that a request for one key may begin. Outside a fleet it always may.
     pub(super) fn admit_key<'a>(self, node: &'a NodeState, id: &'a ObjectId) -> Result<Admitted<'a>, Error> {
         self.admit(node, &id.bucket, Some(&id.key))
     }
@@ -78,16 +77,28 @@ impl Admitted<'_> {
     /// Checks that the request's result may be returned.
     pub(super) fn confirm(self) -> Result<(), Error> {
         let outcome = if self.access.is_write { Outcome::Unknown } else { Outcome::NotApplied };
-        self.check().map_err(|closed| Error { outcome, ..closed.into() })
+        self.check().map_err(|refused| Error { outcome, ..refused })
     }
 
-    fn check(&self) -> Result<(), StoresClosed> {
+    fn check(&self) -> Result<(), Error> {
         let Some(fleet) = &self.node.fleet else { return Ok(()) };
         let is_affected = |layout: &Layout| match self.key {
             Some(key) => layout.is_closed(self.bucket, layout.partition_of(self.bucket, key)),
             None => layout.closed_partitions(Some(self.bucket)) > 0,
         };
-        let result = fleet.check_stores(is_affected, |layout| self.access.is_weak(layout, self.bucket));
-        result.or_else(|closed| self.node.cache.bucket(self.bucket).map(drop).ok_or(closed))
+        let is_cache = || self.node.cache.bucket(self.bucket).is_some();
+
+        if let Err(closed) = fleet.check_stores(is_affected, |layout| self.access.is_weak(layout, self.bucket))
+            && !is_cache()
+        {
+            return Err(closed.into());
+        }
+        if self.access.is_write
+            && let Err(fenced) = fleet.check_cache_writes()
+            && is_cache()
+        {
+            return Err(fenced.into());
+        }
+        Ok(())
     }
 }

@@ -8,6 +8,7 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv as _};
 use serde_json::json;
 
+use super::checks::{check_caches, is_unavailable};
 use super::harness::{Fleet, HOME, Instance, Setup, addresses, is_one_cluster};
 use super::{Checked, assert_holds};
 use crate::sloppy::SECOND;
@@ -239,40 +240,130 @@ fn entries_survive_a_deploy_beside_writes_to_other_keys() {
     }
 }
 
+#[test]
+fn member_that_the_others_can_remove_acknowledges_no_cache_write() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let (cut_off, others) = instances.split_at(1);
+        fleet.isolate(cut_off);
+        fleet.until("the member is removed", || is_one_cluster(others)).await?;
+
+        let cache = &cut_off[0].cache;
+        let results = [
+            cache.delete("key").await,
+            cache.put("key", "value").await,
+            cache.json::<i64>().increment("count", 1).await.map(drop),
+        ];
+        ensure!(results.iter().all(is_unavailable), "the writes gave {results:?}");
+        load_all(&cut_off[0]).await?;
+
+        fleet.heal();
+        fleet.settle().await?;
+        check_caches(fleet, &instances).await
+    });
+}
+
+#[test]
+fn members_that_the_others_cannot_remove_keep_writing_to_their_caches() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 3), ("us", 2)]).await?;
+        let (home, remote) = instances.split_at(3);
+        let keep_writing = async || {
+            for _ in 0..30 {
+                remote[0].cache.put("key", "value").await.map_err(|error| error.to_string())?;
+                fleet.time.sleep(SECOND / 2).await;
+            }
+            Checked::Ok(())
+        };
+
+        fleet.isolate(remote);
+        keep_writing().await?;
+        fleet.heal();
+        fleet.settle().await?;
+        fleet.crash(&[home, &remote[1..]].concat(), CrashKind::Killed).await;
+        keep_writing().await
+    });
+}
+
 /// A member whose lookups list only itself removes the others too, and then knows of no owner that misses its deletes.
 #[test]
-fn deletes_through_a_removed_member_take_effect_when_it_rejoins() {
-    for is_misled in [false, true] {
-        assert_holds(Setup::default(), async |fleet| {
-            let instances = fleet.found(3).await?;
-            let (cut_off, others) = instances.split_at(1);
-            fleet.isolate(cut_off);
-            if is_misled {
-                fleet.dns.confine(&addresses(cut_off));
-                fleet.until("the member removes the others", || is_one_cluster(cut_off)).await?;
-            }
-            fleet.until("the member is removed", || is_one_cluster(others)).await?;
-            load_all(&others[0]).await?;
-            ensure!(count_values(&others[1]).await? == KEYS, "the cache was not filled");
-            delete_all(&cut_off[0]).await?;
+fn deletes_through_a_misled_member_take_effect_when_it_rejoins() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let (cut_off, others) = instances.split_at(1);
+        fleet.isolate(cut_off);
+        fleet.dns.confine(&addresses(cut_off));
+        fleet.until("both sides remove the other", || is_one_cluster(cut_off) && is_one_cluster(others)).await?;
+        load_all(&others[0]).await?;
+        ensure!(count_values(&others[1]).await? == KEYS, "the cache was not filled");
+        delete_all(&cut_off[0]).await?;
 
+        fleet.heal();
+        fleet.dns.repair();
+        fleet.settle().await?;
+        fleet.time.sleep(2 * SECOND).await;
+        for instance in others {
+            let values = count_values(instance).await?;
+            ensure!(values == 0, "{} serves {values} deleted values", instance.address);
+        }
+
+        load_all(&cut_off[0]).await?;
+        ensure!(count_values(&others[0]).await? == KEYS, "the cache was not filled again");
+        Ok(())
+    });
+}
+
+#[test]
+fn entries_survive_a_member_that_is_cut_off_while_another_leaves() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found(4).await?;
+        for instance in &instances {
+            load_all(instance).await?;
+        }
+
+        let cut = async {
+            let has_handed_over = || {
+                let layouts = instances[1].node.layouts().snapshot().unwrap();
+                layouts.newest().leaving().next().is_some() && layouts.view().is_complete()
+            };
+            while !has_handed_over() {
+                ensure!(instances[1].members().len() == 4, "the member has left before the cut");
+                fleet.time.sleep(SECOND / 2000).await;
+            }
+            fleet.isolate(&instances[1..2]);
+            fleet.time.sleep(4 * SECOND).await;
             fleet.heal();
-            fleet.dns.repair();
-            if is_misled {
-                fleet.settle().await?;
-            }
-            fleet.time.sleep(2 * SECOND).await;
-            for instance in others {
-                let values = count_values(instance).await?;
-                ensure!(values == 0, "{} serves {values} deleted values", instance.address);
-            }
-
-            fleet.settle().await?;
-            load_all(&cut_off[0]).await?;
-            ensure!(count_values(&others[0]).await? == KEYS, "the cache was not filled again");
             Ok(())
-        });
-    }
+        };
+        tokio::try_join!(Box::pin(fleet.stop(&instances[3])), Box::pin(cut))?;
+        fleet.settle().await?;
+        fleet.time.sleep(2 * SECOND).await;
+
+        let hits = count_values(&instances[0]).await?;
+        ensure!(hits == KEYS, "{hits} hits");
+        Ok(())
+    });
+}
+
+#[test]
+fn entries_survive_a_guest_whose_address_vanishes_when_it_stops() {
+    assert_holds(Setup::default(), async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
+        load_all(&instances[0]).await?;
+        let guest = fleet.start(1).await.remove(0);
+        fleet.isolate(&instances[3..]);
+        fleet.until("the instance is a guest", || guest.has_warning("guest")).await?;
+        fleet.time.sleep(3 * SECOND).await;
+        guest.cache.delete("0").await.map_err(|error| error.to_string())?;
+
+        fleet.stop(&guest).await?;
+        fleet.net.partition(&[&guest.address], &[&instances[0].address, &instances[1].address, &instances[2].address]);
+        fleet.time.sleep(20 * SECOND).await;
+
+        let hits = count_values(&instances[0]).await?;
+        ensure!(hits == KEYS - 1, "{hits} hits");
+        Ok(())
+    });
 }
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::Level;
 use quorate::env::unstable::STOP_WITHOUT_LEAVING;
 use quorate::sim::net::Link;
+use quorate::{Bucket, ChangeOptions, Kv as _, Level};
+use serde_json::json;
 
 use super::checks::{check_caches, check_keys, check_unmarked, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
@@ -214,4 +215,34 @@ fn hand_over_does_not_yield_to_clients() {
     let [idle, busy] =
         [false, true].map(|is_busy| run(Setup::default(), async |fleet| time_to_stop(fleet, is_busy).await));
     assert!(2 * busy.clone().unwrap() <= 3 * idle.clone().unwrap(), "{busy:?} beside clients, and {idle:?} without");
+}
+
+#[test]
+fn feed_survives_scaling_in_to_one_member() {
+    for size in [3, 6] {
+        assert_holds(Setup::default(), async |fleet| {
+            let instances = fleet.found(size).await?;
+            let stays = &instances[0];
+            stays.store.ensure(json!({"changes": true})).await.map_err(|error| error.to_string())?;
+            fleet.settle().await?;
+            let read_page = async |cursor| {
+                let page =
+                    stays.node.changes(Bucket::new("store").unwrap(), ChangeOptions::default().with_cursor(cursor));
+                page.await.map_err(|error| format!("the feed failed: {error}"))
+            };
+            let mut cursor = read_page(None).await?.cursor;
+
+            let mut keys = write_keys(stays, "before", Level::Quorum).await?;
+            fleet.stop_all(&instances[1..]).await?;
+            keys.extend(write_keys(stays, "after", Level::Quorum).await?);
+
+            for _ in 0..10 {
+                let page = read_page(Some(cursor)).await?;
+                keys.retain(|key| page.changes.iter().all(|change| change.key.as_bytes() != key.as_bytes()));
+                cursor = page.cursor;
+            }
+            ensure!(keys.is_empty(), "the feed omits {keys:?}");
+            Ok(())
+        });
+    }
 }

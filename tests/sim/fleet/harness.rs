@@ -1,6 +1,7 @@
 //! A simulated platform that starts, stops and kills the instances of an application, and keeps their DNS records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use quorate::node::{Config, NodeOptions, OnDataLoss};
 use quorate::sim::net::{CrashKind, Link, SimNet};
 use quorate::sim::time::{SimClock, SimTime};
 use quorate::sim::transport::SimTransport;
+use quorate::storage::Keyspace;
 use quorate::types::{ClusterId, StoreId};
 use quorate::{BucketHandle, Node};
 use serde_json::json;
@@ -116,8 +118,18 @@ impl Process {
         layouts.newest().members().iter().map(|member| member.peer_address.clone()).collect()
     }
 
+    /// Returns the size of all objects that this instance stores.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let objects = self.node.replica().storage().scan(Keyspace::Objects, Unbounded, Unbounded);
+        objects.map(|object| object.unwrap().1.len()).sum()
+    }
+
     pub(super) fn has_warning(&self, code: &str) -> bool {
         self.node.status().attention.iter().any(|warning| warning.code == code)
+    }
+
+    pub(super) fn step_clock(&self, ahead: Duration) {
+        self.clock.jump(ahead.as_millis() as i64);
     }
 
     pub(super) fn pause_worker(&self, name: &str) {

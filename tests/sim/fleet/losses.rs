@@ -1,9 +1,10 @@
 //! Crashes that may lose quorum writes: caches return, and stores refuse requests until the loss is accepted.
 
+use futures_util::future::join_all;
 use quorate::changes::ChangeOptions;
 use quorate::env::unstable::REMOVE_DESPITE_RISK;
 use quorate::node::OnDataLoss;
-use quorate::sim::net::CrashKind;
+use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, HandleError, Kv as _, Level};
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use super::checks::{
     accept_loss, check_caches, check_keys, check_stores_closed, check_unmarked, is_data_lost, write_keys,
 };
 use super::harness::{Fleet, HOME, Instance, Setup, addresses};
-use super::{Checked, assert_fails, assert_holds};
+use super::{Checked, assert_fails, assert_holds, run};
 use crate::sloppy::SECOND;
 
 /// The way in which crashed instances return.
@@ -115,7 +116,7 @@ async fn both_replicas_of_a_write_crash(fleet: &Fleet) -> Checked {
     let (pair, survivors) = instances.split_at(2);
     fleet.isolate(pair);
     let keys: Vec<String> = (0..32).map(|number| format!("key-{number}")).collect();
-    let writes = futures_util::future::join_all(keys.iter().map(|key| pair[0].store.put(key, key.clone()))).await;
+    let writes = join_all(keys.iter().map(|key| pair[0].store.put(key, key.clone()))).await;
     let acknowledged: Vec<&String> = keys.iter().zip(writes).filter_map(|(key, put)| put.ok().and(Some(key))).collect();
     ensure!(!acknowledged.is_empty(), "the two instances share no partition");
     fleet.crash(pair, CrashKind::Killed).await;
@@ -208,4 +209,101 @@ fn every_use_of_a_store_is_refused_under_the_mark_and_works_after_acceptance() {
         check_features(&restarted[0], &keys[1], "2").await?;
         check_features(survivor, &keys[2], "3").await
     });
+}
+
+#[test]
+fn bucket_that_is_created_after_a_loss_is_open_unless_its_name_has_keys() {
+    for size in [3, 5] {
+        assert_holds(Setup::default(), async |fleet| {
+            let instances = fleet.found(size).await?;
+            let (crashed, survivors) = instances.split_at(2);
+            write_keys(&survivors[0], "before", Level::All).await?;
+            crash_and_restart(fleet, crashed, HOME, Restart::Elsewhere).await;
+            fleet.settle().await?;
+
+            let count_closed = async |name: &str| {
+                let bucket = survivors[0].node.open_bucket(name).unwrap();
+                let mut closed = 0;
+                for key in 0..64 {
+                    let put = bucket.put(&key.to_string(), "value").await;
+                    ensure!(put.is_ok() || is_data_lost(&put), "a put to {name} gave {put:?}");
+                    closed += usize::from(put.is_err());
+                }
+                Ok(closed)
+            };
+            for (name, mode) in [("plain", "siblings"), ("atomic", "linearizable"), ("store", "siblings")] {
+                let bucket = survivors[0].node.open_bucket(name).unwrap();
+                bucket.ensure(json!({"mode": mode})).await.map_err(|error| error.to_string())?;
+                let closed = count_closed(name).await?;
+                ensure!((closed > 0) == (name == "store"), "{closed} keys of {name} are closed");
+            }
+            ensure!(survivors[0].has_warning("data_lost"), "the status omits the loss");
+
+            fleet.settle().await?;
+            crash_and_restart(fleet, &fleet.instances()[1..], HOME, Restart::Elsewhere).await;
+            fleet.settle().await?;
+            ensure!(count_closed("plain").await? > 0, "hidden loss: a second loss has left the new bucket open");
+            Ok(())
+        });
+    }
+}
+
+/// Six members scale to three, and those that stop are killed when each of the others has made `transfers` copies. Returns how
+/// many of the writes that only they had acknowledged are closed, and the number of those writes.
+async fn kill_during_hand_over(fleet: &Fleet, transfers: usize) -> Checked<(usize, usize)> {
+    let instances = fleet.found(6).await?;
+    let (staying, stopping) = instances.split_at(3);
+    for worker in ["hints", "anti-entropy"] {
+        instances.iter().for_each(|instance| instance.pause_worker(worker));
+    }
+
+    fleet.isolate(stopping);
+    fleet.time.sleep(2 * SECOND).await;
+    let keys: Vec<String> = (0..128).map(|number| format!("key-{number}")).collect();
+    let writes = join_all(keys.iter().map(|key| stopping[0].store.put(key, key.clone()))).await;
+    let acknowledged: Vec<&String> = keys.iter().zip(writes).filter_map(|(key, put)| put.ok().and(Some(key))).collect();
+    fleet.heal();
+
+    let slow = Link { delay_min: SECOND / 4, delay_max: SECOND / 4, ..Link::default() };
+    for (from, to) in stopping.iter().flat_map(|from| staying.iter().map(move |to| (from, to))) {
+        fleet.net.set_link(&from.address, &to.address, Some(slow.clone()));
+    }
+    fleet.time.sleep(5 * SECOND).await;
+    let has_copied =
+        |instance: &Instance| instance.node.layouts().snapshot().unwrap().merged.iter().count() >= transfers;
+    tokio::select! {
+        biased;
+        result = fleet.until("some partitions are copied", || staying.iter().all(has_copied)) => result?,
+        result = Box::pin(fleet.stop_all(stopping)) => return Err(format!("the hand-over has ended with {result:?}")),
+    }
+    fleet.crash(stopping, CrashKind::Killed).await;
+    fleet.settle().await?;
+
+    let mut closed = 0;
+    for key in &acknowledged {
+        for instance in staying {
+            let read = instance.store.get(key).await;
+            let is_kept = matches!(&read, Ok(Some(value)) if value == *key);
+            ensure!(is_kept || is_data_lost(&read), "hidden loss: a read of {key} gave {read:?}");
+            closed += usize::from(!is_kept);
+        }
+    }
+    Ok((closed / staying.len(), acknowledged.len()))
+}
+
+#[test]
+fn hand_over_that_is_cut_short_keeps_the_partitions_that_it_has_copied() {
+    let mut closed_early = 0;
+    for seed in 1..=3 {
+        let setup = Setup { seed, ..Setup::default() };
+        let kill_after = |transfers| run(setup, async |fleet| kill_during_hand_over(fleet, transfers).await).unwrap();
+        let (closed, at_risk) = kill_after(1);
+        assert!(closed < at_risk, "seed {seed}: all {at_risk} keys are closed after the first copies");
+        closed_early += closed;
+
+        // Each member needs about twelve, of which the last are from sources that the quorums can do without.
+        let (closed, at_risk) = kill_after(8);
+        assert_eq!(closed, 0, "seed {seed}: of {at_risk}");
+    }
+    assert!(closed_early > 0, "no run was cut short before the copies that it needed");
 }

@@ -80,6 +80,34 @@ fn side_of_a_cut_without_a_majority_frees_expired_keys() {
 }
 
 #[test]
+fn cut_off_region_with_room_frees_the_expired_keys_that_need_no_other_region() {
+    assert_holds(Setup { linger: Some(10 * SECOND), ..Setup::default() }, async |fleet| {
+        let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
+        let (home, remote) = instances.split_at(3);
+        let [local, shared] = ["local", "shared"].map(|name| home[0].node.open_bucket(name).unwrap());
+        local.ensure(json!({"mode": "lww", "regions": {"us": 0}})).await.map_err(|error| error.to_string())?;
+        shared.ensure(json!({"mode": "lww"})).await.map_err(|error| error.to_string())?;
+        // Without pressure, keys are freed at the end of the hour.
+        instances.iter().for_each(|instance| instance.step_clock(59 * 60 * SECOND));
+        fleet.time.sleep(5 * SECOND).await;
+        fleet.isolate(remote);
+        fleet.time.sleep(10 * SECOND).await;
+
+        let live = stored_keys(&home[0]);
+        for bucket in [&local, &shared, &home[0].store] {
+            let expiring = bucket.level(Level::LocalQuorum).ttl(3 * SECOND);
+            expiring.put("session", "value").await.map_err(|error| error.to_string())?;
+        }
+        fleet.time.sleep(240 * SECOND).await;
+
+        // The other region may have a value that the key of the shared `lww` bucket replaces.
+        let kept: Vec<usize> = home.iter().map(|instance| stored_keys(instance) - live).collect();
+        ensure!(kept == [1, 1, 1], "the members keep {kept:?} expired keys");
+        Ok(())
+    });
+}
+
+#[test]
 fn retry_of_a_write_whose_key_was_freed_early_is_refused() {
     assert_holds(small(), async |fleet| {
         let instances = fleet.found(3).await?;

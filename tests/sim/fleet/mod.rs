@@ -30,6 +30,7 @@ mod memory;
 mod network;
 mod random;
 mod regions;
+mod shares;
 
 use self::harness::{Fleet, Setup};
 use crate::random_faults::log_if_requested;

@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use quorate::Level;
 use quorate::errors::StopError;
-use quorate::sim::net::CrashKind;
+use quorate::sim::net::{CrashKind, Link};
 use serde_json::json;
 
 use super::checks::{check_caches, check_keys, check_unmarked, is_data_lost, is_unavailable, write_keys};
@@ -163,6 +163,32 @@ fn deploy_during_a_cut_stops_no_member_with_any_surge() {
             fleet.settle().await?;
             check_unmarked(fleet)?;
             check_keys(&guests[0], &keys, Level::LocalQuorum).await
+        });
+    }
+}
+
+#[test]
+fn first_instance_of_a_region_closes_no_store_if_it_dies_before_it_has_the_data() {
+    for kind in [CrashKind::Killed, CrashKind::PowerCut] {
+        assert_holds(Setup::default(), async |fleet| {
+            let old = fleet.found(3).await?;
+            let keys = write_keys(&old[0], "before", Level::LocalQuorum).await?;
+            let address = fleet.new_addresses(1).remove(0);
+            let slow = Link { delay_min: SECOND / 5, delay_max: SECOND / 5, ..Link::default() };
+            old.iter().for_each(|member| fleet.net.set_link(&member.address, &address, Some(slow.clone())));
+
+            let first = fleet.start_at(&address, "us").await;
+            let has_copied_some = || first.node.layouts().snapshot().is_some_and(|it| it.merged.iter().count() > 0);
+            fleet.until("the instance copies data", has_copied_some).await?;
+            fleet.crash(&[first], kind).await;
+
+            while old[0].members().len() > 3 {
+                write_keys(&old[1], "during", Level::LocalQuorum).await?;
+                fleet.time.sleep(SECOND).await;
+            }
+            fleet.settle().await?;
+            check_unmarked(fleet)?;
+            check_keys(&old[0], &keys, Level::Quorum).await
         });
     }
 }

@@ -16,7 +16,7 @@ use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::fleet::{FleetReply, QueryFleet};
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, can_spare, has_majority};
-use crate::protocol::ring::fleet::{History, RegionalCopy};
+use crate::protocol::ring::fleet::{History, RegionalCopy, Transferred};
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Mono, StoreId};
@@ -211,7 +211,7 @@ impl Fleet {
     }
 
     fn record(&self, snapshot: &LayoutSnapshot, history: History, results: &BTreeMap<&str, Probed>, began: Mono) {
-        let Inner { node, seeds, survey, majority_at, is_needed, .. } = &*self.inner;
+        let Inner { node, seeds, survey, majority_at, is_needed, is_irremovable, .. } = &*self.inner;
         let now = node.env.clock.now();
         let mut survey = survey.lock();
         let mut reports = Reports::new();
@@ -249,9 +249,13 @@ impl Fleet {
         }
         let has_silent_member = own.missing.values().any(|absence| !absence.is_gone && absence.duration >= CUT_AFTER);
         own.is_cut_off = has_silent_member && !can_spare(snapshot.view(), &own.missing.keys().copied().collect());
-        let this_side = || running().map(|member| member.store).collect();
-        is_needed
-            .store(!has_majority && own.is_cut_off && !can_spare(snapshot.view(), &this_side()), Ordering::Release);
+
+        let holds_needed_data = !has_majority && !can_spare(snapshot.view(), &running().map(|it| it.store).collect());
+        let is_last_side = !own.missing.is_empty() && own.missing.values().all(|absence| absence.is_gone);
+        is_needed.store(holds_needed_data && own.is_cut_off, Ordering::Release);
+        is_irremovable.store(holds_needed_data || !has_majority && is_last_side, Ordering::Release);
+
+        own.transferred = Transferred::of(&snapshot.chain, &snapshot.merged);
         survey
             .copies
             .retain(|copy| snapshot.chain.live().iter().any(|layout| layout.member_by_store(copy.source).is_some()));

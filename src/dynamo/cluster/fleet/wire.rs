@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::platform::transport::messages::fleet::{FleetReply, MissingMember, WireCopy, WireHistory};
+use crate::platform::transport::messages::fleet::{FleetReply, MissingMember, WireCopy, WireHistory, WireTransfers};
 use crate::protocol::ring::fleet::rules::{Absence, Report};
-use crate::protocol::ring::fleet::{FleetState, History, LossMark, RegionalCopy};
+use crate::protocol::ring::fleet::{FleetState, History, LossMark, Partitions, RegionalCopy, Transferred};
 use crate::protocol::types::{ClusterId, StoreId, Wall};
 
 /// A report and its sender.
@@ -18,7 +18,8 @@ pub(super) struct Answer {
 
 impl Answer {
     pub(super) fn encode(&self) -> FleetReply {
-        let Report { history, has_majority, has_removed_caller, missing, is_cut_off, copies } = &self.report;
+        let Report { history, has_majority, has_removed_caller, missing, is_cut_off, copies, transferred } =
+            &self.report;
         let encode_copy = |copy: &RegionalCopy| WireCopy {
             source: Bytes::copy_from_slice(copy.source.as_bytes()),
             until_layout: copy.until_layout,
@@ -27,6 +28,10 @@ impl Answer {
             store: Bytes::copy_from_slice(store.as_bytes()),
             missing_ms: u64::try_from(absence.duration.as_millis()).unwrap_or(u64::MAX),
             is_gone: absence.is_gone,
+        };
+        let encode_transfers = |(source, partitions): (&StoreId, &Partitions)| WireTransfers {
+            source: Bytes::copy_from_slice(source.as_bytes()),
+            partitions: partitions.0.clone(),
         };
         FleetReply {
             store: Bytes::copy_from_slice(self.store.as_bytes()),
@@ -38,6 +43,8 @@ impl Answer {
             addresses: Vec::new(),
             is_cut_off: *is_cut_off,
             copies: copies.iter().map(encode_copy).collect(),
+            placed_since: transferred.placed_since,
+            transferred: transferred.by_source.iter().map(encode_transfers).collect(),
         }
     }
 
@@ -54,6 +61,9 @@ impl Answer {
                 until_layout: copy.until_layout,
             })
         };
+        let decode_transfers =
+            |wire: &WireTransfers| Some((StoreId::from_slice(&wire.source)?, Partitions(wire.partitions.clone())));
+        let by_source = reply.transferred.iter().filter_map(decode_transfers).collect();
         let report = Report {
             history: match &reply.history {
                 Some(history) => Some(decode_history(history)?),
@@ -64,6 +74,7 @@ impl Answer {
             missing: reply.missing.iter().map(decode_absence).collect::<Option<_>>()?,
             is_cut_off: reply.is_cut_off,
             copies: reply.copies.iter().filter_map(decode_copy).collect(),
+            transferred: Transferred { placed_since: reply.placed_since, by_source },
         };
         Some(Self { store, is_leaving: reply.is_leaving, report })
     }

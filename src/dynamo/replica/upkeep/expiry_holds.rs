@@ -2,8 +2,8 @@
 //!
 //! Such an object wins by its timestamp, so it can replace a value that its horizon does not cover. If that value is
 //! still on a replica that missed the write, forgetting the object would bring it back. A replica therefore serves and
-//! keeps the object until it has compared the partition with every other owner. The comparison merges any such value,
-//! which extends the horizon.
+//! keeps the object until it has compared the partition with the bucket's other owners. The comparison merges any such
+//! value, which extends the horizon.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,18 @@ struct State {
     layout: Option<Layout>,
     /// The start of each partition's last complete comparison.
     compared_at: BTreeMap<PartitionId, Wall>,
+    /// The same for a bucket whose own replicas were compared, while those of others were down.
+    bucket_compared_at: BTreeMap<(PartitionId, Bucket), Wall>,
     /// The partitions with held objects, and the first retained hour of the scan that found them.
     held: BTreeMap<PartitionId, u32>,
 }
 
 impl ExpiryHolds {
     pub(crate) fn follow_layout(&self, layout: &Layout) {
-        self.0.lock().layout = Some(layout.clone());
+        let mut state = self.0.lock();
+        if state.layout.replace(layout.clone()).is_some_and(|old| old.version() != layout.version()) {
+            state.bucket_compared_at.clear();
+        }
     }
 
     /// Returns the time by which the replica decides whether an object of this bucket is past its horizon.
@@ -35,7 +40,8 @@ impl ExpiryHolds {
         let state = self.0.lock();
         match state.layout.as_ref().zip(bucket) {
             Some((layout, bucket)) if layout.settings(&bucket).kind() == BucketKind::LastWriteWins => {
-                now.min(state.compared_at.get(&partition).copied().unwrap_or_default())
+                let own = state.bucket_compared_at.get(&(partition, bucket));
+                now.min(state.compared_at.get(&partition).max(own).copied().unwrap_or_default())
             }
             _ => now,
         }
@@ -65,5 +71,12 @@ impl ExpiryHolds {
         let mut state = self.0.lock();
         state.held.remove(&partition);
         state.compared_at.insert(partition, compared_at);
+    }
+
+    /// Like [`Self::release`], for a comparison with the other owners of one bucket.
+    pub(crate) fn release_bucket(&self, partition: PartitionId, bucket: Bucket, compared_at: Wall) {
+        let mut state = self.0.lock();
+        state.held.remove(&partition);
+        state.bucket_compared_at.insert((partition, bucket), compared_at);
     }
 }

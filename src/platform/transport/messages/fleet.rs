@@ -42,6 +42,21 @@ pub(crate) struct FleetReply {
     pub(crate) is_cut_off: bool,
     #[prost(message, repeated, tag = "9")]
     pub(crate) copies: Vec<WireCopy>,
+    /// The first layout with the placement that `transferred` is for.
+    #[prost(uint64, tag = "10")]
+    pub(crate) placed_since: u64,
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) transferred: Vec<WireTransfers>,
+}
+
+/// The partitions that the instance has copied from a leaving member.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WireTransfers {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) source: Bytes,
+    /// One bit for each partition.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) partitions: Vec<u8>,
 }
 
 /// The sender and layout of a [`ConfirmCopy`].

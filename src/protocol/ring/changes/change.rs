@@ -251,9 +251,14 @@ pub fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
 
 /// Builds the successor without the leaving members, in which all owners vote. No partition moves.
 fn without_leaving(layout: &Layout) -> Result<Layout, LayoutError> {
-    let members: Vec<Member> = layout.members().iter().filter(|member| member.weight > 0).cloned().collect();
+    let members = layout.members().iter().filter(|member| member.weight > 0).cloned().collect();
+    with_same_owners(layout, members)?.promote_owners_of(layout)
+}
+
+/// Builds the successor that has only `members`, which must include all owners.
+pub(super) fn with_same_owners(layout: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
     let regions = layout.spec().regions.iter().map(|table| reindex_owners(layout, table, &members)).collect();
-    layout.with_spec(LayoutSpec { regions, members, ..successor(layout) })?.promote_owners_of(layout)
+    layout.with_spec(LayoutSpec { regions, members, ..successor(layout) })
 }
 
 impl ChainView<'_> {

@@ -5,16 +5,16 @@
 //! `docs/internals/fleets.md` has the guarantee, and `rules` decides when these layouts are due.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use self::scope::{LossScope, RegionalCopy};
+pub(crate) use self::scope::{LossScope, Partitions, RegionalCopy, Transferred};
 use super::change::{self, SuccessorError};
 use super::operations;
 use crate::protocol::ring::planning::planner;
 use crate::protocol::ring::settings::feed;
 use crate::protocol::ring::trailer::Trailer;
 use crate::protocol::ring::{Chain, ChainView, Layout, LayoutError, Release};
-use crate::protocol::types::{ClusterId, StoreId, Wall};
+use crate::protocol::types::{Bucket, ClusterId, StoreId, Wall};
 
 pub(crate) mod rules;
 pub(in crate::protocol::ring) mod scope;
@@ -150,6 +150,17 @@ impl Layout {
         Self::with_trailer(self.spec().clone(), Some(trailer))
     }
 
+    /// Exempts a bucket that this layout creates from the losses so far. Every member must be able to read a scope.
+    pub(crate) fn with_open_bucket(&self, bucket: &Bucket) -> Result<Self, LayoutError> {
+        let (Some(fleet), Some(mut trailer)) = (self.fleet(), self.trailer().cloned()) else { return Ok(self.clone()) };
+        trailer.lowest_release = trailer.lowest_release.max(Release::LOSS_SCOPES);
+
+        let partitions = |is_closed| Partitions::matching(self.grid(), &|_| is_closed);
+        let total = || LossScope { since: fleet.losses, default: partitions(true), buckets: BTreeMap::new() };
+        trailer.loss_scope.get_or_insert_with(total).buckets.insert(bucket.clone(), partitions(false));
+        Self::with_trailer(self.spec().clone(), Some(trailer))
+    }
+
     /// Changes the fleet's state. Its mark then applies to all stores.
     fn map_fleet(self, change: impl FnOnce(FleetState) -> FleetState) -> Result<Self, LayoutError> {
         let Some(mut trailer) = self.trailer().filter(|trailer| trailer.fleet.is_some()).cloned() else {
@@ -207,9 +218,20 @@ impl Removal {
         if members.iter().all(|member| member.weight == 0) {
             members.iter_mut().for_each(|member| member.weight = RESTORED_WEIGHT);
         }
-        let next = planner::plan(newest, members)?;
-        let losses = operations::data_loss_of_successor(view, &BTreeSet::new(), &next, &[]);
-        let next = feed::restart_affected_feeds(view.chain.live(), next, &losses)?;
+
+        // The data of members that were leaving may be on the new owners alone.
+        let has_same_weights = members.iter().all(|member| newest.members().contains(member));
+        let next = if has_same_weights && !self.stores.iter().any(|store| newest.is_owner(*store)) {
+            change::with_same_owners(newest, members)?
+        } else {
+            planner::plan(newest, members)?
+        };
+
+        let pledge = [(view.me, view.own().sync_ack)];
+        let pledges = if self.kind == RemovalKind::Forced { &[][..] } else { &pledge };
+        let losses = operations::data_loss_of_successor(view, &BTreeSet::new(), &next, pledges);
+        let next = feed::restart_affected_feeds(view.since_complete(), next, &losses)?;
+
         let marked = match self.kind {
             RemovalKind::Safe => return Ok(next),
             RemovalKind::Lossy => next.map_fleet(FleetState::with_loss)?,

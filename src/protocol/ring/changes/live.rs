@@ -197,6 +197,12 @@ impl<'a> ChainView<'a> {
         if self.is_complete() { self.chain.newest() } else { &self.chain.live()[0] }
     }
 
+    /// Returns the live layouts from the last complete one on.
+    pub(crate) fn since_complete(&self) -> &'a [Layout] {
+        let live = self.chain.live();
+        if self.is_complete() { &live[live.len() - 1..] } else { live }
+    }
+
     /// Returns the members and steps that the current change is waiting for, as shown by `status`. A down member
     /// that moves data is listed until it returns or is skipped. If only confirmations are missing, lists the voters that
     /// could give them.

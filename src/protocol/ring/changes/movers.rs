@@ -126,6 +126,11 @@ impl Chain {
         layouts
     }
 
+    /// Returns the oldest live version from which on all layouts have the same placement.
+    pub(crate) fn placed_since(&self) -> u64 {
+        self.distinct_live().last().map_or(0, Layout::version)
+    }
+
     /// Returns whether a bucket's replicas in a partition are the same in all live layouts.
     pub(crate) fn keeps_replicas(&self, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
         let newest = self.newest();

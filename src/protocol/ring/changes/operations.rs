@@ -329,7 +329,7 @@ fn build_plan(
     let kind = change::classify_successor(view.chain, view.is_complete(), &next)?;
     let report = PlanImpact::between(view.chain.newest(), &next, &replaced, facts.bytes);
     let risks = risks(view, facts, &next);
-    let next = crate::protocol::ring::settings::feed::restart_affected_feeds(view.chain.live(), next, &risks.loses)
+    let next = crate::protocol::ring::settings::feed::restart_affected_feeds(view.since_complete(), next, &risks.loses)
         .map_err(SuccessorError::from)?;
     Ok(Plan { kind, next, replaced, report, risks })
 }

@@ -22,6 +22,8 @@ use crate::sweep::{is_full, pick, quick_or_full};
 
 const REGIONS: [&str; 2] = [HOME, "us"];
 const REMOVE_AFTER: Duration = Duration::from_secs(20);
+/// The GC grace period and idempotency window of a long run, in which a deploy follows another at once.
+const LINGER: Duration = Duration::from_secs(60);
 const SMALL: usize = 3;
 const LARGE: usize = 6;
 
@@ -101,10 +103,12 @@ impl Step {
     }
 }
 
-async fn live(fleet: &Fleet, steps: impl Iterator<Item = Step>) -> Checked {
+/// Runs the steps, and returns the bytes that all pods store after each.
+async fn live(fleet: &Fleet, steps: impl Iterator<Item = Step>) -> Checked<Vec<usize>> {
     fleet.found_regions(&REGIONS.map(|region| (region, SMALL))).await?;
     let application = Application::start(fleet).await?;
 
+    let mut sizes = Vec::new();
     for (number, step) in steps.enumerate() {
         let deployment = Deployment { fleet, region: pick(&fleet.entropy, &REGIONS) };
         let checked_step = async {
@@ -118,8 +122,9 @@ async fn live(fleet: &Fleet, steps: impl Iterator<Item = Step>) -> Checked {
         };
         let result = Box::pin(checked_step).await;
         result.map_err(|failure| format!("step {number}, {step:?} in {}: {failure}", deployment.region))?;
+        sizes.push(fleet.instances().iter().map(|pod| pod.stored_bytes()).sum());
     }
-    Ok(())
+    Ok(sizes)
 }
 
 fn setup(seed: u64) -> Setup {
@@ -128,13 +133,13 @@ fn setup(seed: u64) -> Setup {
 
 #[test]
 fn each_step_keeps_the_guarantees() {
-    assert_eq!(run(setup(1), async |fleet| live(fleet, STEPS.into_iter()).await), Ok(()));
+    run(setup(1), async |fleet| live(fleet, STEPS.into_iter()).await).unwrap();
 }
 
 #[test]
 fn deploy_fails_the_checks_without_the_hand_over() {
     let setup = Setup { bug: Some(STOP_WITHOUT_LEAVING), ..setup(1) };
-    assert_fails(setup, "step 0, Deploy", async |fleet| live(fleet, [Step::Deploy].into_iter()).await);
+    assert_fails(setup, "step 0, Deploy", async |fleet| live(fleet, [Step::Deploy].into_iter()).await.map(drop));
 }
 
 #[test]
@@ -153,5 +158,13 @@ fn no_seed_breaks_a_guarantee() {
 #[test]
 fn many_deploys_keep_the_guarantees() {
     let deploys = std::iter::repeat_n(Step::Deploy, if is_full() { 200 } else { 3 });
-    assert_eq!(run(setup(1), async |fleet| live(fleet, deploys).await), Ok(()));
+    let setup = Setup { linger: Some(LINGER), ..setup(1) };
+    let sizes = run(setup, async |fleet| live(fleet, deploys).await).unwrap();
+
+    // The counters' logs take about sixty deploys to fill.
+    if let Some((early, late)) = sizes.split_at_checked(100) {
+        let [early, late] = [early, late].map(|sizes| sizes.iter().max().unwrap());
+        eprintln!("the pods store up to {early} bytes in the first 100 deploys, and {late} in the others");
+        assert!(4 * late <= 5 * early, "the objects grow");
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::scope::Casualties;
-use super::{History, LossMark, LossScope, RegionalCopy, Removal, RemovalKind};
+use super::{History, LossMark, LossScope, RegionalCopy, Removal, RemovalKind, Transferred};
 use crate::protocol::ring::{Chain, ChainView};
 use crate::protocol::types::StoreId;
 
@@ -31,6 +31,7 @@ pub(crate) struct Report {
     /// Whether some members are silent, and the fleet cannot do without those that are missing.
     pub(crate) is_cut_off: bool,
     pub(crate) copies: Vec<RegionalCopy>,
+    pub(crate) transferred: Transferred,
 }
 
 /// The reports of the members that answer from this node's history, including its own.
@@ -72,15 +73,15 @@ pub(crate) struct RemovalInputs<'a> {
 
 impl RemovalInputs<'_> {
     fn scope(&self, view: ChainView<'_>, removed: &BTreeSet<StoreId>, kind: RemovalKind) -> LossScope {
-        let copies: Vec<_> = self.reports.values().flat_map(|report| &report.copies).copied().collect();
-        Casualties { view, removed, unsynced: self.unsynced, copies: &copies, is_forced: kind == RemovalKind::Forced }
-            .scope()
+        let is_forced = kind == RemovalKind::Forced;
+        Casualties { view, removed, unsynced: self.unsynced, reports: self.reports, is_forced }.scope()
     }
 }
 
 /// Returns whether the other members have a majority and every quorum write without `stores`.
 pub(crate) fn can_spare(view: ChainView<'_>, stores: &BTreeSet<StoreId>) -> bool {
-    let casualties = Casualties { view, removed: stores, unsynced: &BTreeSet::new(), copies: &[], is_forced: false };
+    let casualties =
+        Casualties { view, removed: stores, unsynced: &BTreeSet::new(), reports: &Reports::new(), is_forced: false };
     is_majority(view.chain, |voter| !stores.contains(&voter)) && casualties.scope().closes_nothing()
 }
 

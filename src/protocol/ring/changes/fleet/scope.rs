@@ -2,16 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::ring::changes::live::{RegionReplicaSet, replicas_of, settings_of};
-use crate::protocol::ring::{ChainView, Grid, Layout};
+use super::rules::{Report, Reports};
+use crate::protocol::ring::changes::live::{LayoutReplicaSet, RegionReplicaSet, replicas_of, settings_of};
+use crate::protocol::ring::changes::movers::{Movers, sources_of};
+use crate::protocol::ring::changes::sync::FinishedTransfers;
+use crate::protocol::ring::{Chain, ChainView, Grid, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 /// A set of partitions, as one bit for each.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::protocol::ring) struct Partitions(pub(in crate::protocol::ring) Vec<u8>);
+pub(crate) struct Partitions(pub(crate) Vec<u8>);
 
 impl Partitions {
-    fn matching(grid: Grid, matches: &dyn Fn(PartitionId) -> bool) -> Self {
+    pub(super) fn matching(grid: Grid, matches: &dyn Fn(PartitionId) -> bool) -> Self {
         let mut bytes = vec![0; grid.q().div_ceil(8) as usize];
         for PartitionId(number) in grid.partitions().filter(|partition| matches(*partition)) {
             bytes[number as usize / 8] |= 1 << (number % 8);
@@ -20,7 +23,7 @@ impl Partitions {
     }
 
     fn contains(&self, PartitionId(number): PartitionId) -> bool {
-        self.0[number as usize / 8] & (1 << (number % 8)) != 0
+        self.0.get(number as usize / 8).is_some_and(|byte| byte & (1 << (number % 8)) != 0)
     }
 
     fn len(&self) -> u32 {
@@ -114,12 +117,35 @@ impl RegionalCopy {
     }
 }
 
+/// The partitions that a member has copied from those that are leaving, in an unfinished change.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Transferred {
+    /// The first layout with the placement that they were copied for.
+    pub(crate) placed_since: u64,
+    pub(crate) by_source: BTreeMap<StoreId, Partitions>,
+}
+
+impl Transferred {
+    pub(crate) fn of(chain: &Chain, finished: &FinishedTransfers) -> Self {
+        let newest = chain.newest();
+        let placed_since = chain.placed_since();
+        let mut sources: BTreeSet<StoreId> = finished.iter().map(|(_, source, _)| source).collect();
+        sources.retain(|source| !newest.is_owner(*source));
+
+        let copied_from = |source| {
+            Partitions::matching(newest.grid(), &|partition| finished.acked(partition, source) >= placed_since)
+        };
+        Self { placed_since, by_source: sources.into_iter().map(|source| (source, copied_from(source))).collect() }
+    }
+}
+
 /// The facts that decide which writes a removal may lose.
 pub(super) struct Casualties<'a> {
     pub(super) view: ChainView<'a>,
     pub(super) removed: &'a BTreeSet<StoreId>,
     pub(super) unsynced: &'a BTreeSet<StoreId>,
-    pub(super) copies: &'a [RegionalCopy],
+    /// The survivors' reports, for the copies that they have.
+    pub(super) reports: &'a Reports,
     /// Whether the removal is forced. Its members may then go on in another branch, which must not serve the same keys.
     pub(super) is_forced: bool,
 }
@@ -128,9 +154,7 @@ impl Casualties<'_> {
     /// Returns the parts in which a write quorum, of one region or of all, may have had no survivor.
     pub(super) fn scope(&self) -> LossScope {
         let newest = self.view.chain.newest();
-        let complete = self.view.last_complete().version();
-        let layouts: Vec<&Layout> =
-            self.view.chain.live().iter().filter(|layout| layout.version() >= complete).collect();
+        let layouts = self.layouts_with_own_writes();
         let at_risk = |bucket: Option<&Bucket>| {
             let is_stored = |layout: &&&Layout| !settings_of(layout, bucket).kind().is_cache();
             Partitions::matching(newest.grid(), &|partition| {
@@ -149,20 +173,74 @@ impl Casualties<'_> {
         LossScope { since: newest.fleet().map_or(0, |fleet| fleet.losses), default, buckets }
     }
 
+    /// Returns the layouts in which a write may have been acknowledged without a quorum in an earlier one. No write uses a
+    /// layout alone until each member that moves data for it has switched its reads, which this node does not once it has
+    /// proposed the removal.
+    fn layouts_with_own_writes(&self) -> Vec<&Layout> {
+        let me = self.view.me;
+        let mut layouts: Vec<&Layout> = Vec::new();
+        for layout in self.view.since_complete() {
+            let awaits_me = |older: &&Layout| Movers::between(older, layout, &BTreeSet::new()).all.contains(&me);
+            let can_hold_back = !self.is_forced && self.survives(me) && self.view.own().sync_ack < layout.version();
+            if layouts.is_empty() || !(can_hold_back && layouts.iter().all(awaits_me)) {
+                layouts.push(layout);
+            }
+        }
+        layouts
+    }
+
     fn is_at_risk(&self, layout: &Layout, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
-        // If no region has lost a majority, then neither have all together.
-        let regions = replicas_of(layout, partition, bucket).regions;
-        let is_short = |RegionReplicaSet { owners, .. }: &RegionReplicaSet<'_>| {
-            let is_usable = |copy: &&RegionalCopy| {
-                let has_copy =
-                    |owner| copy.until_layout.is_none_or(|last| layout.version() <= last && owner == copy.holder);
-                owners.iter().any(|owner| self.survives(*owner) && has_copy(*owner))
-            };
-            let is_copied = |owner| self.copies.iter().filter(is_usable).any(|copy| copy.source == owner);
-            let lost = owners.iter().filter(|owner| !self.survives(**owner) && !is_copied(**owner)).count();
-            2 * lost + usize::from(self.is_forced) > owners.len()
+        let replicas = replicas_of(layout, partition, bucket);
+        let is_short = |region| {
+            self.is_short(region, |owner| self.is_evacuated(layout, region, owner))
+                && !self.is_handed_over(&replicas, region, partition, bucket)
         };
-        regions.iter().any(is_short) || self.is_forced && regions.is_empty()
+
+        // If no region has lost a majority, then neither have all together.
+        replicas.regions.iter().any(is_short) || self.is_forced && replicas.regions.is_empty()
+    }
+
+    /// Returns whether a write quorum of the region may consist of owners that are lost and were not copied.
+    fn is_short(&self, region: &RegionReplicaSet<'_>, is_copied: impl Fn(StoreId) -> bool) -> bool {
+        let lost = region.owners.iter().filter(|owner| !self.survives(**owner) && !is_copied(**owner)).count();
+        2 * lost + usize::from(self.is_forced) > region.owners.len()
+    }
+
+    /// Returns whether `source` has left its data with a surviving owner before it stopped during a cut.
+    fn is_evacuated(&self, layout: &Layout, region: &RegionReplicaSet<'_>, source: StoreId) -> bool {
+        let is_usable = |copy: &RegionalCopy| {
+            let has_copy =
+                |owner| copy.until_layout.is_none_or(|last| layout.version() <= last && owner == copy.holder);
+            copy.source == source && region.owners.iter().any(|owner| self.survives(*owner) && has_copy(*owner))
+        };
+        self.reports.values().flat_map(|report| &report.copies).any(is_usable)
+    }
+
+    /// Returns whether each new owner in the region has copied enough old ones to get every quorum write. One would not do,
+    /// because the write must end up on a majority.
+    fn is_handed_over(
+        &self,
+        old: &LayoutReplicaSet<'_>,
+        region: &RegionReplicaSet<'_>,
+        partition: PartitionId,
+        bucket: Option<&Bucket>,
+    ) -> bool {
+        let newest = self.view.chain.newest();
+        // The removal of an owner would choose other new owners.
+        if self.removed.iter().any(|store| newest.is_owner(*store)) {
+            return false;
+        }
+
+        let new = replicas_of(newest, partition, bucket);
+        let owners = new.regions.iter().filter(|it| it.region == region.region).flat_map(|it| &it.owners).copied();
+        let gainers: Vec<StoreId> = owners.filter(|owner| sources_of(old, &new, *owner, |_| true).is_some()).collect();
+        let placed_since = self.view.chain.placed_since();
+        let has_all_writes = |gainer: &StoreId| {
+            let Some(Report { transferred, .. }) = self.reports.get(gainer) else { return false };
+            let has_copied = |source| transferred.by_source.get(&source).is_some_and(|it| it.contains(partition));
+            self.survives(*gainer) && transferred.placed_since == placed_since && !self.is_short(region, has_copied)
+        };
+        !gainers.is_empty() && gainers.iter().all(has_all_writes)
     }
 
     fn survives(&self, store: StoreId) -> bool {
