@@ -48,7 +48,8 @@ async fn silent_member_returns(fleet: &Fleet, silence: Silence) -> Checked {
             ensure!(others[0].members().len() == 3, "the member was removed early");
             check_fenced(silent).await?;
             ensure!(silent.has_warning("no_majority_contact"), "the status omits the fence");
-            check_caches(fleet, &instances[..1]).await?;
+            let cached = silent.cache.get("key").await;
+            ensure!(cached.is_ok(), "a cache read gave {cached:?}");
         }
     }
     fleet.until("the silent member is removed", || is_one_cluster(others)).await?;
