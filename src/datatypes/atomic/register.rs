@@ -40,6 +40,8 @@ pub(crate) struct Register {
     pub(crate) version: Version,
     pub(crate) lock: Option<Lock>,
     pub(super) history: History,
+    /// The time at which the key lost its value, or zero. Unlike a proposal's ballot, a failed operation does not change it.
+    pub(crate) deleted_at: Wall,
 }
 
 impl Register {
@@ -70,12 +72,14 @@ impl Register {
             version: Version(payload.proposed_version().unwrap_or_default()),
             lock,
             history: History::default(),
+            deleted_at: if payload.value.is_none() { payload.written_at } else { Wall(0) },
         }
     }
 
     /// Encodes the state as a proposal under the promise with timestamp `ballot`.
     pub(crate) fn into_proposal(self, ballot: Stamp) -> Payload {
-        let mut payload = self.entry.map_or_else(Payload::default, |entry| {
+        let absent = Payload { written_at: self.deleted_at, ..Payload::default() };
+        let mut payload = self.entry.map_or(absent, |entry| {
             let Entry { value, content_type, meta, written_at, expires_at } = entry;
             Payload { value: Some(value), content_type, meta, written_at, expires_at }
         });
@@ -149,17 +153,17 @@ impl Register {
     fn expire(&mut self, moment: Moment) {
         if !moment.keeps_expired
             && self.lock.is_none()
-            && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now))
+            && let Some(expired) = self.entry.as_ref().filter(|entry| entry.is_expired(moment.now))
         {
-            self.change(Change::Delete, self.next_version(moment));
+            self.change(Change::Delete, self.next_version(moment), expired.expires_at.unwrap_or(moment.now));
         }
     }
 
-    fn change(&mut self, change: Change, next: Version) {
+    fn change(&mut self, change: Change, next: Version, time: Wall) {
         match change {
             Change::Keep => {}
-            Change::Put(entry) => (self.entry, self.version) = (Some(entry), next),
-            Change::Delete => (self.entry, self.version) = (None, next),
+            Change::Put(entry) => (self.entry, self.version, self.deleted_at) = (Some(entry), next, Wall(0)),
+            Change::Delete => (self.entry, self.version, self.deleted_at) = (None, next, time),
         }
     }
 
@@ -169,7 +173,7 @@ impl Register {
         let operations: Vec<_> =
             self.lock.is_none().then(|| group.iter().map(|(operation, _)| *operation).collect())?;
         let (change, outputs) = Operation::apply_together(&operations, self.entry.as_ref(), moment.now, pages)?;
-        self.change(change, self.next_version(moment));
+        self.change(change, self.next_version(moment), moment.now);
         Some(outputs.into_iter().map(|output| self.result(Ok(output))).collect())
     }
 
@@ -193,7 +197,7 @@ impl Register {
         let next = self.next_version(moment);
         let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
         let output = output.map(|(change, output)| {
-            self.change(change, next);
+            self.change(change, next, moment.now);
             output
         });
         let applied = self.result(output);

@@ -2,6 +2,7 @@
 
 use super::page::{Failure, PageBuilder};
 use super::round::LogOwners;
+use crate::datatypes::atomic::{Register, Version};
 use crate::dynamo::coordinator::{CoordinatedRead, required_owners};
 use crate::kv::{Change, ETag, Error, ReadOptions, RepairMode, expired, views};
 use crate::platform::env::join::join_all;
@@ -88,8 +89,13 @@ fn time_of_delete(object: &Object, now: Wall) -> Option<Wall> {
         // It was deleted after this object was read.
         Some(now)
     } else if object.is_register() {
-        // A proposal without a value stores no time. Its dot can be ahead of the clock.
-        object.proposal().map(|proposal| proposal.dot.stamp.wall().min(now))
+        let register = Register::to_read(object);
+        match register.entry.map_or(register.deleted_at, |expired| expired.written_at) {
+            Wall(0) if register.version == Version::default() => None,
+            // Releases before 0.8.0 store no time. The dot can be ahead of the clock.
+            Wall(0) => object.proposal().map(|proposal| proposal.dot.stamp.wall().min(now)),
+            time => Some(time),
+        }
     } else {
         object.siblings().iter().flat_map(|sibling| &sibling.payloads).map(|payload| payload.written_at).max()
     }

@@ -53,6 +53,10 @@ pub(super) enum Event {
     QueriedWithNewMember,
     Deployed(FleetFault),
     GuestServed,
+    /// An undo would have written a key.
+    Undone {
+        only_deleted: bool,
+    },
 }
 
 #[derive(Default)]

@@ -3,7 +3,7 @@
 //! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`], [`queries`]
 //! and a [`feed`] consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must
 //! come to [`rest`], and each bucket's [`history`] must pass the [`check`]. In plans whose faults [`overlap`] with a wrong
-//! clock, further operators check the [`settings`]. Other plans run in a [`fleet`].
+//! clock, further operators check the [`settings`]. Other plans run in a [`fleet`], or archive a bucket to check [`undo`].
 
 mod check;
 mod clients;
@@ -23,6 +23,7 @@ mod reshaping;
 mod rest;
 mod run;
 mod settings;
+mod undo;
 
 use quorate::env::unstable::{
     CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT, SERVE_WITHOUT_SETTINGS,
@@ -82,6 +83,14 @@ fn no_seed_loses_a_write_or_a_setting_when_faults_overlap() {
 fn no_seed_loses_a_write_in_a_fleet() {
     let (count, coverage) = sweep(Plan::in_fleet, quick_or_full(4, 300));
     assert_eq!(coverage.missing_for_fleets(count), [], "the runs never exercised these");
+}
+
+#[test]
+fn no_seed_undoes_a_change_outside_the_period() {
+    let (_, coverage) = sweep(Plan::with_archive, quick_or_full(2, 100));
+    for only_deleted in [false, true] {
+        assert!(coverage.total(Event::Undone { only_deleted }) > 0, "no undo would have written a key");
+    }
 }
 
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.

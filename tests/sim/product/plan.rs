@@ -179,6 +179,8 @@ pub(super) struct Plan {
     /// The time until which operators change the settings of a further bucket.
     pub(super) changes_settings_until: Option<Duration>,
     pub(super) fleet: Option<FleetPlan>,
+    /// Whether a further bucket is archived, and undos of it are checked.
+    pub(super) has_archive: bool,
 }
 
 impl Plan {
@@ -250,6 +252,12 @@ impl Plan {
         plan
     }
 
+    pub(super) fn with_archive(seed: u64) -> Self {
+        let mut plan = Self { has_archive: true, ..Self::of(seed) };
+        plan.buckets.truncate(2);
+        plan
+    }
+
     /// Keeps only the faults of lagging replicas and delayed builds, so that a run is short and most requests succeed.
     pub(super) fn without_outages(mut self) -> Self {
         self.schedule.events.clear();
@@ -299,6 +307,7 @@ impl Plan {
             has_overlaps: false,
             changes_settings_until: None,
             fleet: None,
+            has_archive: false,
         };
         // The faults that lose a copy are safe only while the other owners stay.
         let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);

@@ -16,7 +16,7 @@ use super::coverage::{Coverage, Event};
 use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
-use super::{clients, faults, feed, operator, queries, reshaping, rest, settings};
+use super::{clients, faults, feed, operator, queries, reshaping, rest, settings, undo};
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
@@ -27,6 +27,7 @@ pub(super) enum Failure {
     Violations(Vec<Violation>),
     /// The cluster did not make progress, or did not converge, after the faults had ended.
     NoRest(String),
+    WrongUndo(String),
 }
 
 impl fmt::Display for Failure {
@@ -34,6 +35,7 @@ impl fmt::Display for Failure {
         match self {
             Self::Violations(found) => found.iter().try_for_each(|violation| writeln!(f, "{violation}")),
             Self::NoRest(reason) => write!(f, "after the faults: {reason}"),
+            Self::WrongUndo(problem) => write!(f, "wrong undo: {problem}"),
         }
     }
 }
@@ -154,19 +156,21 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         let buckets: Vec<_> = plan.buckets.iter().map(|bucket| BucketRun::new(&run, bucket)).collect();
         let workload = join(join_all(buckets.iter().map(BucketRun::exercise)), queries::delay_builds(&run));
         let phases = async {
-            let (assumed, reshaped, _, wrong_setting) = tokio::join!(
+            let undos = async { if plan.has_archive { Box::pin(undo::run(&run)).await } else { None } };
+            let (assumed, reshaped, _, wrong_setting, wrong_undo) = tokio::join!(
                 Box::pin(faults::inject(&run)),
                 Box::pin(reshaping::perform(&run)),
                 workload,
-                Box::pin(settings::run(&run))
+                Box::pin(settings::run(&run)),
+                undos
             );
             let at_rest = match reshaped {
                 Ok(()) => Box::pin(rest::check(&run, &buckets)).await,
                 Err(reason) => Err(reason),
             };
-            (assumed, at_rest, wrong_setting)
+            (assumed, at_rest, wrong_setting, wrong_undo)
         };
-        let (assumed, at_rest, wrong_setting) = tokio::select! {
+        let (assumed, at_rest, wrong_setting, wrong_undo) = tokio::select! {
             biased;
             ended = Box::pin(phases) => ended,
             never = Box::pin(rest::release_leaving_members(&run, &buckets)) => match never {},
@@ -177,6 +181,9 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         coverage.add(Event::TombstoneCollected, tally.collected);
         coverage.add(Event::DiskWiped, tally.wipes);
         run.cluster.end();
+        if let Some(problem) = wrong_undo {
+            return Err(Failure::WrongUndo(problem));
+        }
         let check =
             |bucket: &BucketRun<'_>| check::violations(bucket.plan, &bucket.history.borrow(), assumed, coverage);
         let violations: Vec<_> = buckets.iter().flat_map(check).chain(wrong_setting).collect();

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 
-use super::ArchiveError;
 use super::name::{self, ARCHIVE, ChainName, SegmentName};
+use super::{ArchiveError, Period};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::wire::date::rfc3339;
 use crate::protocol::types::{Bucket, Wall};
@@ -85,7 +85,7 @@ impl Chain {
     }
 
     /// Returns the points that have all their ancestors.
-    pub(super) fn whole_points(&self) -> impl Iterator<Item = Point<'_>> {
+    pub(crate) fn whole_points(&self) -> impl Iterator<Item = Point<'_>> {
         let mut whole = BTreeSet::new();
         for segment in self.segments.keys() {
             if self.parent_of(segment).is_ok_and(|parent| parent.is_none_or(|parent| whole.contains(&parent))) {
@@ -220,14 +220,26 @@ impl Catalog {
         Ok(best)
     }
 
-    /// Returns the first point that has all writes before `time`, in the cluster of `earlier`.
-    pub(crate) fn point_covering(&self, earlier: &Point<'_>, time: Wall) -> Result<Point<'_>, ArchiveError> {
-        let points = || self.points().filter(|point| point.chain.name.cluster == earlier.chain.name.cluster);
-        let newest = points().map(|point| point.covers).max().unwrap_or(earlier.covers);
-        points()
-            .filter(|point| point.covers >= time)
-            .min_by_key(|point| point.ends)
-            .ok_or(ArchiveError::TooLate { time, newest })
+    /// Fails if `point` is from another cluster than `own`, and the user may have meant a different one: `own` has an earlier
+    /// point, or some cluster's follower has run beside that of `point`.
+    pub(crate) fn check_cluster(&self, point: &Point<'_>, own: Option<&str>) -> Result<(), ArchiveError> {
+        let cluster = &point.chain.name.cluster;
+        if own == Some(cluster) {
+            return Ok(());
+        }
+
+        let lifetime = |cluster: &str| {
+            let ends = || self.points().filter(|point| point.chain.name.cluster == cluster).map(|point| point.ends);
+            Some(Period { from: ends().min()?, to: ends().max()? })
+        };
+        for chain in self.chains.iter().rev().filter(|chain| chain.name.cluster != *cluster) {
+            let Some(other) = chain.points().min_by_key(|other| other.ends.0.abs_diff(point.ends.0)) else { continue };
+            let Some((its, chosen)) = lifetime(&chain.name.cluster).zip(lifetime(cluster)) else { continue };
+            if its.overlaps(chosen) || own == Some(&chain.name.cluster) && its.from <= point.ends {
+                return Err(ArchiveError::SeveralClusters(format!("{}, and {}", describe(&other), describe(point))));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the period between a chain and the previous one, if the follower could not continue that.

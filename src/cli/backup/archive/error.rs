@@ -13,8 +13,6 @@ pub(crate) enum ArchiveError {
     NoChain(String),
     #[error("{} is before the first restore point, which ends at {}", rfc3339(*.time), rfc3339(*.first))]
     TooEarly { time: Wall, first: Wall },
-    #[error("{} is after the newest restore point, which has the writes before {}", rfc3339(*.time), rfc3339(*.newest))]
-    TooLate { time: Wall, newest: Wall },
     #[error("the restore point nearest to {} is from {}, and the changes between them are unknown", rfc3339(*.time), rfc3339(*.nearest))]
     Gap { time: Wall, nearest: Wall },
     #[error("the time is ambiguous, because several clusters have archived this bucket: {0}")]

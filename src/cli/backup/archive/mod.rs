@@ -1,21 +1,28 @@
 //! Archives: the change feeds of buckets, stored so that a bucket can be restored to a time (I-POINT).
 //!
 //! A [`Follower`] appends segments to a chain. A [`Catalog`] knows from their names which times can be restored, and a
-//! [`Replay`] applies their rows. `docs/internals/archives.md` has the rules and the format.
+//! [`Replay`] applies their rows. An [`Undo`] decides from the [`Timeline`] of each key.
+//! `docs/internals/archives.md` has the rules and the format.
 
 mod catalog;
 mod error;
 mod follower;
+mod history;
 mod name;
 mod replay;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod timeline;
+mod undo;
 #[cfg(feature = "unstable")]
 pub mod unstable;
 
 pub(crate) use catalog::{Catalog, Chain, Moment, Point};
 pub(crate) use error::ArchiveError;
 pub(crate) use follower::{FollowOptions, Follower};
-pub(crate) use replay::{Difference, Replay, verify};
+pub(crate) use history::{EventKind, KeyHistory, Period};
+pub(crate) use replay::{Replay, verify};
 pub(crate) use segment::{Header, KeyState};
+pub(crate) use timeline::Timeline;
+pub(crate) use undo::{KeyPlan, Undo, UnplacedPurge, Verdict};

@@ -101,6 +101,14 @@ pub(super) fn append_row(rows: &mut Vec<u8>, change: Change) {
     append_line(rows, &row);
 }
 
+/// Returns the key and line that a segment would have for a change.
+pub(super) fn row_of(change: Change) -> (Key, Bytes) {
+    let key = change.key.clone();
+    let mut line = Vec::new();
+    append_row(&mut line, change);
+    (key, line.into())
+}
+
 fn append_line(lines: &mut Vec<u8>, document: &impl Serialize) {
     serde_json::to_writer(&mut *lines, document).expect("strings serialize to a Vec");
     lines.push(b'\n');

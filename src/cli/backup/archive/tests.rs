@@ -77,6 +77,21 @@ fn time_of_two_clusters_or_of_a_clock_that_was_set_back_is_ambiguous() {
 }
 
 #[test]
+fn point_of_another_cluster_does_not_fill_an_outage() {
+    let check = |catalog: &Catalog, own| {
+        catalog.check_cluster(&catalog.point_before(&bucket(), Moment::At(Wall(210_000))).unwrap(), own).is_ok()
+    };
+    let shared = Catalog { chains: vec![chain("production", 1, &[10, 300]), chain("staging", 1, &[15, 200])] };
+    assert_eq!(
+        [Some("production"), Some("other"), None, Some("staging")].map(|own| check(&shared, own)),
+        [false, false, false, true]
+    );
+
+    let replaced = Catalog { chains: vec![chain("new", 1, &[300]), chain("old", 1, &[15, 200])] };
+    assert!(check(&replaced, Some("new")));
+}
+
+#[test]
 fn pruning_keeps_the_newest_whole_chain() {
     let mut catalog = Catalog { chains: vec![chain("c", 1, &[10]), chain("c", 2, &[20]), chain("c", 3, &[30, 40])] };
     let expired =

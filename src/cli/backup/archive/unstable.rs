@@ -8,12 +8,12 @@ use std::time::Duration;
 use object_store::memory::InMemory;
 
 use super::segment::Segment;
-use super::{Catalog, FollowOptions, Follower, KeyState, Moment, Replay};
+use super::{Catalog, FollowOptions, Follower, KeyState, Moment, Period, Replay, Timeline, Undo, Verdict};
 use crate::cli::backup::{Location, Meter, Repository};
-use crate::kv::{Kv, Value};
+use crate::kv::{Change, ChangeOptions, Kv, ReadOptions, Value};
 use crate::platform::env::Env;
 use crate::platform::storage::Storage;
-use crate::protocol::types::{Bucket, Key, Wall};
+use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 
 /// The archive of one bucket.
 pub struct MemoryArchive {
@@ -35,6 +35,19 @@ pub struct Archived {
     pub ends: Wall,
     /// The values of each key. In a segment, a deleted key has none.
     pub keys: BTreeMap<Key, Vec<Value>>,
+}
+
+/// The arguments of [`MemoryArchive::undo`].
+#[derive(Clone, Copy, Debug)]
+pub struct UndoOptions {
+    /// The start of the period.
+    pub from: Wall,
+    /// The end of the period.
+    pub to: Wall,
+    /// Whether only deleted keys are brought back.
+    pub only_deleted: bool,
+    /// The bucket's present generation.
+    pub generation: u64,
 }
 
 fn entry(state: KeyState) -> (Key, Vec<Value>) {
@@ -67,6 +80,37 @@ impl MemoryArchive {
         Ok(Archived { chain: point.chain.name.to_string(), covers: Some(point.covers), ends: point.ends, keys })
     }
 
+    /// Returns what `undo` would write now, using an empty `storage`: the values for each key, or none for a delete.
+    pub async fn undo(
+        &self,
+        kv: &dyn Kv,
+        options: UndoOptions,
+        storage: &dyn Storage,
+        env: &Env,
+    ) -> Result<BTreeMap<Key, Vec<Value>>, Box<dyn Error>> {
+        let UndoOptions { from, to, only_deleted, generation } = options;
+        let undo = Undo { period: Period { from, to }, only_deleted, accepts_gaps: false };
+        let catalog = Catalog::of_bucket(&self.repository, &self.bucket, None).await?;
+        let meter = Meter::default();
+        let mut timeline = Timeline::new(&self.repository, storage, b"", &meter);
+        timeline.read_archive(&catalog, catalog.point_before(&self.bucket, Moment::At(from))?, to).await?;
+        let read_page = async |options: ChangeOptions| kv.changes(self.bucket.clone(), options).await;
+        timeline.read_feed(read_page, generation, &*env.clock).await?;
+        undo.check_purges(&timeline)?;
+
+        let mut writes = BTreeMap::new();
+        for history in timeline.histories() {
+            let plan = undo.plan(&timeline, &history?, env.clock.wall())?;
+            let Some(plan) = plan.filter(|plan| plan.verdict == Verdict::Revert) else { continue };
+            let key = plan.target.key.clone();
+            let read = kv.get(ObjectId::new(self.bucket.clone(), key.clone()), ReadOptions::default()).await?;
+            if plan.is_current(&Change::of_siblings(key, read.siblings, read.etag, true).into()) {
+                writes.extend([entry(plan.target)]);
+            }
+        }
+        Ok(writes)
+    }
+
     /// Returns all segments, in the order of their chains and sequence numbers.
     pub async fn segments(&self) -> Result<Vec<Archived>, Box<dyn Error>> {
         let mut all = Vec::new();
@@ -84,6 +128,12 @@ impl MemoryArchive {
 impl MemoryFollower {
     /// Reads a page for each chain that is due, and returns the time until the next step.
     pub async fn step(&mut self, kv: &dyn Kv) -> Result<Duration, Box<dyn Error>> {
-        Ok(Box::pin(self.0.step(kv, &serde_json::Value::Null)).await?)
+        self.step_in_generation(kv, 0).await
+    }
+
+    /// Like [`Self::step`], for a bucket that may have been purged.
+    pub async fn step_in_generation(&mut self, kv: &dyn Kv, generation: u64) -> Result<Duration, Box<dyn Error>> {
+        let bucket = serde_json::json!({ "settings": { "generation": generation } });
+        Ok(Box::pin(self.0.step(kv, &bucket)).await?)
     }
 }

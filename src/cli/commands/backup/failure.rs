@@ -67,9 +67,6 @@ const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
         ArchiveError::NoPoint(_) | ArchiveError::NoChain(_) | ArchiveError::TooEarly { .. } => {
             (Exit::NotFound, "`quorate backup list URL` shows the periods that can be restored")
         }
-        ArchiveError::TooLate { .. } => {
-            (Exit::NotFound, "check that the bucket exists and that its follower runs, or use `restore --at`")
-        }
         ArchiveError::Gap { .. } => (Exit::NotFound, "add --accept-gap to use that point"),
         ArchiveError::SeveralClusters(_) | ArchiveError::RepeatedTime(_) => (Exit::Usage, "choose one with --chain"),
         ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {

@@ -6,6 +6,7 @@ mod endpoints;
 mod failure;
 mod fetch;
 mod follow;
+mod history;
 mod list;
 mod load;
 mod original;
@@ -67,7 +68,10 @@ enum BackupCommand {
     /// Write a backup's buckets, or a bucket as it was at a time, into a running cluster.
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
-    /// Revert the keys that changed in a period, and have not changed since.
+    /// List the archived changes of one key.
+    #[command(after_help = history::HELP)]
+    History(history::HistoryArgs),
+    /// Bring back the keys that were deleted in a period, or revert all of its changes.
     #[command(after_help = undo::HELP)]
     Undo(undo::UndoArgs),
     /// Delete all but the newest backups, and the files that only they need.
@@ -100,6 +104,7 @@ pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
         BackupCommand::List(args) => list::list(args).await,
         BackupCommand::Verify(args) => until_signal(Box::pin(verify::verify(args))).await,
         BackupCommand::Restore(args) => until_signal(Box::pin(restore::restore(args))).await,
+        BackupCommand::History(args) => until_signal(Box::pin(history::history(args))).await,
         BackupCommand::Undo(args) => Box::pin(undo::undo(args)).await,
         BackupCommand::Prune(args) => Box::pin(prune::prune(args)).await,
         BackupCommand::Delete(args) => Box::pin(prune::delete(args)).await,

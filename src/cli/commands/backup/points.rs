@@ -1,4 +1,4 @@
-//! The parts that `restore --at` and `undo` share: times, the description of a point, and its rows.
+//! The parts that `restore --at`, `undo` and `history` share: times, the description of a point, and its rows.
 
 use super::load::check_row;
 use super::original::Original;
@@ -15,7 +15,7 @@ use crate::protocol::types::Wall;
 pub(super) enum TimeError {
     #[error("\na time without a zone is ambiguous; add Z for UTC, or an offset such as +01:00")]
     NoZone,
-    #[error("\nexpected a time with seconds and a zone, such as 2027-01-31T14:02:00Z")]
+    #[error("\nexpected a time with seconds and a zone, such as 2027-01-31T14:02:00Z, or one like `10m ago`")]
     Malformed,
     #[error("\nthat time is in the future; it is now {}", rfc3339(*.0))]
     Future(Wall),
@@ -26,8 +26,20 @@ pub(super) fn parse_time(text: &str) -> Result<Wall, TimeError> {
     if text == "now" {
         return Ok(now);
     }
+    if let Some(age) = text.trim().strip_suffix("ago") {
+        let age = humantime::parse_duration(age.trim()).map_err(|_| TimeError::Malformed)?;
+        return Ok(Wall(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX))));
+    }
+
+    // Git puts a space before the offset, and Go also names the zone after it.
+    let text = match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [date, time, offset] | [date, time, offset, _] if offset.starts_with(['+', '-']) => {
+            format!("{date} {time}{offset}")
+        }
+        _ => text.trim().replace(" UTC", "Z"),
+    };
     // `date -Ins` separates the fraction with a comma, `date +%z` prints +0100, and PostgreSQL +01.
-    let text = text.trim().replace(',', ".").replace(" UTC", "Z");
+    let text = text.replace(',', ".");
     let with_colon =
         text.split_at_checked(text.len().saturating_sub(2)).map(|(front, minutes)| format!("{front}:{minutes}"));
     match [text.clone(), format!("{text}:00")].into_iter().chain(with_colon).find_map(|text| parse_rfc3339(&text)) {
@@ -91,12 +103,19 @@ mod tests {
             "1970-01-01 00:00:01 UTC",
             "1970-01-01T01:00:01,000+0100",
             "1970-01-01 01:00:01+01",
+            "1970-01-01 01:00:01 +0100",
+            "1970-01-01 00:00:01.000 +0000 UTC",
+            "1969-12-31 19:00:01 -0500 EST",
         ] {
             assert_eq!(parse_time(text).unwrap(), Wall(1000), "{text}");
         }
+        let times = ["601s ago", "10m ago", "9 minutes ago"].map(|text| parse_time(text).unwrap());
+        assert!(times.is_sorted() && times[2] < parse_time("8m ago").unwrap());
         assert!(matches!(parse_time("1970-01-01T00:00:01"), Err(TimeError::NoZone)));
         assert!(
-            ["", "é", "1970-01-01", "14:02"].iter().all(|text| matches!(parse_time(text), Err(TimeError::Malformed)))
+            ["", "é", "1970-01-01", "14:02", "long ago"]
+                .iter()
+                .all(|text| matches!(parse_time(text), Err(TimeError::Malformed)))
         );
     }
 }

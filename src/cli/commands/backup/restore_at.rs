@@ -29,6 +29,8 @@ pub(super) async fn restore_at(
 ) -> Result<(), Failure> {
     let catalog = Catalog::of_bucket(repository, source, args.chain.as_deref()).await?;
     let point = catalog.point_before(source, moment)?;
+    let own_cluster = client.status().await.ok().and_then(|status| status.cluster);
+    catalog.check_cluster(&point, own_cluster.as_deref())?;
     if let (Moment::At(time), false) = (moment, args.accept_gap) {
         point.check_near(time)?;
     }

@@ -147,15 +147,22 @@ impl Loader<'_> {
     }
 
     /// Replaces only the versions that a read has shown with a row. Returns whether the key also has a client's new value.
+    /// `changed_at` is the time of the change that it reverts.
     #[cfg(feature = "backup")]
-    pub(crate) async fn replace(&self, row: Row, read: &ReadAnswer) -> Result<bool, Error> {
+    pub(crate) async fn replace(
+        &self,
+        row: Row,
+        read: &ReadAnswer,
+        changed_at: crate::protocol::types::Wall,
+    ) -> Result<bool, Error> {
         let pending = PendingRow { line: 0, row, step: Step::Read, replays: 0, has_begun: true, first_attempt: None };
         let mut siblings = 0;
         for version in 0..pending.row.writes() {
             let mut request = self.write_request(&pending, &read.context, version, !read.siblings.is_empty());
-            // Every absent key of a linearizable bucket has the same context, so an earlier import may have used the derived key.
-            if request.patch.is_none() {
-                request.options.idempotency_key = Some(format!("undo/{:x}", self.env.entropy.u128()).into());
+            // Two undos of one change repeat one write. The time tells them from an earlier one, because every absent key of
+            // a linearizable bucket has the same context.
+            if let Some(derived) = &mut request.options.idempotency_key {
+                *derived = [format!("undo/{}/", changed_at.0).as_bytes(), derived].concat().into();
             }
             let first_attempt = std::cell::Cell::new(None);
             let write = async || {

@@ -7,7 +7,7 @@ use quorate::env::Env;
 use serde_json::json;
 
 use super::model::{Model, live_rows, values_by_key};
-use super::{Follower, mark_time, until, wait_for_points};
+use super::{Follower, mark_start, mark_time, until, wait_for_points};
 use crate::backups::{Cluster, Store, fail, succeed};
 use crate::support::cpu;
 use crate::support::process::Process;
@@ -27,7 +27,7 @@ async fn stopped_undo_loses_no_sibling_and_an_unknown_period_is_refused() {
     cluster.run(&format!("import carts {}", file.display()));
     let original = values_by_key(&live_rows(&cluster, "carts"));
     let mut followers = [Follower::start(&cluster, &store, "carts")];
-    let from = wait_for_points(&store, &mut followers).await;
+    let from = mark_start(&store, &mut followers).await;
     cluster.run("delete carts --prefix k --yes");
     let undo = |from: &str, to: &str| cluster.backup(&store, &format!("undo --bucket carts --from {from} --to {to}"));
     let to = mark_time().await;

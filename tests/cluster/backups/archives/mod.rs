@@ -3,6 +3,7 @@
 mod interruptions;
 mod model;
 mod operation;
+mod recovery;
 mod refusals;
 mod restore;
 mod undo;
@@ -91,4 +92,11 @@ async fn wait_for_points(store: &Store, followers: &mut [Follower]) -> String {
     })
     .await;
     mark_time().await
+}
+
+/// Returns a time for `--from`. There is a point before it, and one that proves that nothing has changed until then.
+async fn mark_start(store: &Store, followers: &mut [Follower]) -> String {
+    let time = wait_for_points(store, followers).await;
+    wait_for_points(store, followers).await;
+    time
 }

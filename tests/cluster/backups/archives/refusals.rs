@@ -7,12 +7,12 @@ use quorate::types::Wall;
 use serde_json::Value;
 
 use super::model::{Model, live_rows};
-use super::{Follower, chains, mark_time, wait_for_points};
+use super::{Follower, chains, mark_start, mark_time, wait_for_points};
 use crate::backups::{Cluster, Store, entries, fail, succeed};
 use crate::support::cpu;
 
 /// Returns the last segment that ends by `time`, in the only chain below `root`.
-fn segment_at(root: &Path, time: &str) -> PathBuf {
+pub(super) fn segment_at(root: &Path, time: &str) -> PathBuf {
     let chain = (0..3).fold(root.join("archive"), |directory, _| entries(&directory).remove(0));
     let ends = |path: &Path| Some(rfc3339(Wall(path.to_str()?.rsplit('-').next()?.parse().ok()?)));
     entries(&chain).into_iter().filter(|path| ends(path).is_some_and(|ends| *ends <= *time)).max().unwrap()
@@ -29,14 +29,13 @@ async fn bad_times_and_segments_are_named_and_nothing_is_written() {
     let mut followers = [Follower::start(&cluster, &store, "carts")];
     model.write(&cluster, "first", 1).await;
     let original = model.clone();
-    let first = wait_for_points(&store, &mut followers).await;
+    let first = mark_start(&store, &mut followers).await;
     model.write(&cluster, "second", 2).await;
     let second = wait_for_points(&store, &mut followers).await;
     model.write(&cluster, "third", 3).await;
     let third = mark_time().await;
     wait_for_points(&store, &mut followers).await;
     drop(followers);
-    let too_late = mark_time().await;
 
     let restore = |at: &str| format!("restore --bucket carts --into copy --at {at}");
     let undo = |from: &str, to: &str| format!("undo --bucket carts --from {from} --to {to}");
@@ -55,7 +54,6 @@ async fn bad_times_and_segments_are_named_and_nothing_is_written() {
         assert_refused(restore(time), code, cause);
         assert_refused(undo(time, &third), code, cause);
     }
-    assert_refused(undo(&first, &too_late) + " --retry-for 500ms", 3, "after the newest restore point");
     assert_refused(undo(&third, &first), 2, "--from is after --to");
     assert_refused(restore("latest --chain 9-00000000"), 3, "has no chain");
     assert_refused(restore("latest").replace("carts", "other"), 3, "no restore point of bucket other");

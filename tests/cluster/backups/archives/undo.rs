@@ -13,14 +13,14 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::JoinSet;
 
 use super::model::{BINARY_KEY, Model, key_of, live_rows, values_by_key};
-use super::{Follower, mark_time, wait_for_points};
+use super::{Follower, mark_start, mark_time, wait_for_points};
 use crate::backups::{Cluster, Store, succeed};
 use crate::support::process::{stderr, stdout};
 use crate::support::{cpu, data, is_full_run};
 
 /// Runs `undo`, and checks the action that it reports for each key, and the totals.
 #[track_caller]
-fn assert_undo(cluster: &Cluster, store: &Store, model: &Model, options: &str, expected: &[(&str, &str)]) {
+pub(super) fn assert_undo(cluster: &Cluster, store: &Store, model: &Model, options: &str, expected: &[(&str, &str)]) {
     let line = format!("undo --bucket {} {options} -o json", model.bucket);
     let output = succeed(cluster.backup(store, &line));
     let mut lines: Vec<Value> = stdout(&output).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -65,7 +65,7 @@ fn undo_in_steps(cluster: &Cluster, store: &Store, model: &mut Model, before: &M
 
 async fn undo_purges(cluster: &Cluster, store: &Store, models: &[Model], followers: &mut [Follower]) {
     let originals: Vec<_> = models.iter().map(|model| live_rows(cluster, model.bucket)).collect();
-    let from = wait_for_points(store, followers).await;
+    let from = mark_start(store, followers).await;
     for mut model in models.iter().cloned() {
         model.purge(cluster);
         model.write(cluster, "eu/changed", 50).await;
@@ -150,7 +150,11 @@ async fn write_live(client: Arc<Client>, bucket: &str, key: String) -> (String, 
     (key, client.put(id, LIVE.into(), data::write(Level::Quorum)).await.is_ok())
 }
 
-async fn write_outside_range(client: Arc<Client>, bucket: &str, stop: Arc<AtomicBool>) -> Vec<(String, bool)> {
+pub(super) async fn write_outside_range(
+    client: Arc<Client>,
+    bucket: &str,
+    stop: Arc<AtomicBool>,
+) -> Vec<(String, bool)> {
     let mut writes = Vec::new();
     let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
     while !stop.load(Ordering::Relaxed) {
@@ -198,7 +202,7 @@ async fn undo_range_delete(cluster: &Cluster, store: &Store, mode: &'static str,
     std::fs::write(&file, (0..count).map(order).map(row).collect::<String>()).unwrap();
     cluster.run(&format!("import {bucket} {}", file.path().display()));
     let mut followers = [Follower::start(cluster, store, bucket)];
-    let from = wait_for_points(store, &mut followers).await;
+    let from = mark_start(store, &mut followers).await;
 
     let client = Arc::new(cluster.servers[1].client());
     let stop = Arc::new(AtomicBool::new(false));
