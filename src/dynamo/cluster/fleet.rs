@@ -8,6 +8,7 @@ mod evacuation;
 mod options;
 mod survey;
 mod wire;
+mod written_names;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,6 +21,7 @@ pub(super) use self::discovery::Discovery;
 pub(crate) use self::evacuation::Evacuation;
 pub use self::options::{FleetOptions, OnDataLoss};
 use self::survey::Survey;
+use self::written_names::WrittenNames;
 use super::seed_lookup::SeedLookup;
 use super::{ClusterService, JoinState, Joiners, LayoutSnapshot, NodeContext, ProposalOutcome, ProposeError};
 use crate::kv::{Error, ErrorCode, ErrorReason};
@@ -111,6 +113,7 @@ struct Inner {
     followed: Mutex<Option<History>>,
     /// The cluster, if this store has joined it in its first layout.
     founded: OnceLock<ClusterId>,
+    written_names: WrittenNames,
 }
 
 impl Fleet {
@@ -138,6 +141,7 @@ impl Fleet {
             must_mark_loss: AtomicBool::new(false),
             followed: Mutex::default(),
             founded: OnceLock::new(),
+            written_names: WrittenNames::default(),
         };
         let this = Self { inner: Arc::new(inner) };
         node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
@@ -174,6 +178,10 @@ impl Fleet {
     /// Returns the cluster, if this member is one of its first.
     pub(crate) fn founded(&self) -> Option<ClusterId> {
         self.inner.founded.get().copied()
+    }
+
+    pub(crate) fn written_names(&self) -> &WrittenNames {
+        &self.inner.written_names
     }
 
     /// Returns the state with which this process rejoins.

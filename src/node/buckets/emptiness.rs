@@ -49,7 +49,8 @@ impl<'a> EmptinessCheck<'a> {
         next.settings(self.bucket).hides(newest.settings(self.bucket))
     }
 
-    /// Returns whether `next` creates a store under a name that a fleet's loss has closed. If it has no keys, it is new.
+    /// Returns whether `next` creates a store under a name that a fleet's loss has closed, and that no client is known to have
+    /// written to. If it has no keys, it is new.
     fn can_open(&self, newest: &Layout, next: &Layout) -> bool {
         let settings = next.settings(self.bucket);
         let is_created = settings.is_configured() && !newest.settings(self.bucket).is_configured();
@@ -57,6 +58,7 @@ impl<'a> EmptinessCheck<'a> {
         is_created
             && !settings.kind().is_cache()
             && next.closed_partitions(Some(self.bucket)) > 0
+            && self.node.fleet.as_ref().is_some_and(|fleet| !fleet.written_names().may_contain(self.bucket))
             && newest.members().iter().all(|member| releases.of(newest, member.store) >= Some(Release::LOSS_SCOPES))
     }
 

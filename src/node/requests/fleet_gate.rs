@@ -53,6 +53,14 @@ impl StoreAccess {
         }
         let admitted = Admitted { access: self, node, bucket, key };
         admitted.check()?;
+
+        if let Some(fleet) = &node.fleet
+            && self.is_write
+            && let Some(snapshot) = node.layout_manager.borrow_snapshot().as_ref()
+            && !snapshot.newest().settings(bucket).is_configured()
+        {
+            fleet.written_names().insert(bucket);
+        }
         Ok(admitted)
     }
 

@@ -212,12 +212,16 @@ fn every_use_of_a_store_is_refused_under_the_mark_and_works_after_acceptance() {
 }
 
 #[test]
-fn bucket_that_is_created_after_a_loss_is_open_unless_its_name_has_keys() {
+fn bucket_that_is_created_after_a_loss_is_open_unless_its_name_was_used() {
     for size in [3, 5] {
         assert_holds(Setup::default(), async |fleet| {
             let instances = fleet.found(size).await?;
             let (crashed, survivors) = instances.split_at(2);
             write_keys(&survivors[0], "before", Level::All).await?;
+            // This write leaves no key, as if all its replicas were lost.
+            let used = crashed[0].node.open_bucket("used").unwrap().level(Level::Count(9));
+            ensure!(used.put("key", "value").await.is_err(), "a write has reached nine replicas");
+            fleet.time.sleep(2 * SECOND).await;
             crash_and_restart(fleet, crashed, HOME, Restart::Elsewhere).await;
             fleet.settle().await?;
 
@@ -231,11 +235,12 @@ fn bucket_that_is_created_after_a_loss_is_open_unless_its_name_has_keys() {
                 }
                 Ok(closed)
             };
-            for (name, mode) in [("plain", "siblings"), ("atomic", "linearizable"), ("store", "siblings")] {
+            for name in ["plain", "atomic", "store", "used"] {
+                let mode = if name == "atomic" { "linearizable" } else { "siblings" };
                 let bucket = survivors[0].node.open_bucket(name).unwrap();
                 bucket.ensure(json!({"mode": mode})).await.map_err(|error| error.to_string())?;
                 let closed = count_closed(name).await?;
-                ensure!((closed > 0) == (name == "store"), "{closed} keys of {name} are closed");
+                ensure!((closed > 0) == matches!(name, "store" | "used"), "{closed} keys of {name} are closed");
             }
             ensure!(survivors[0].has_warning("data_lost"), "the status omits the loss");
 

@@ -129,6 +129,7 @@ impl Fleet {
         }
         let mut reply =
             Answer { store: node.replica.identity().store(), is_leaving: is_leaving.get(), report }.encode();
+        reply.written_names = self.inner.written_names.to_wire();
         if seeds.is_unrelated_to(&query.seed_names) {
             reply.addresses = seeds.all_known();
             reply.addresses.push(node.peers.hello().peer_address.clone());
@@ -190,6 +191,9 @@ impl Fleet {
             snapshot.newest().member_by_store(answer.store).is_some()
                 || answer.report.history.is_some_and(|history| history.cluster == snapshot.newest().cluster())
         });
+        if is_known {
+            self.inner.written_names.merge(&reply.written_names);
+        }
         // Different names for the same instances are one fleet, for example while a deploy renames its Service.
         if is_known
             || reply.addresses.is_empty()

@@ -41,6 +41,7 @@ impl Answer {
             has_removed_caller: *has_removed_caller,
             missing: missing.iter().map(encode_absence).collect(),
             addresses: Vec::new(),
+            written_names: Vec::new(),
             is_cut_off: *is_cut_off,
             copies: copies.iter().map(encode_copy).collect(),
             placed_since: transferred.placed_since,

@@ -47,6 +47,9 @@ pub(crate) struct FleetReply {
     pub(crate) placed_since: u64,
     #[prost(message, repeated, tag = "11")]
     pub(crate) transferred: Vec<WireTransfers>,
+    /// One bit for each hash of a name that was written to without a bucket.
+    #[prost(uint64, repeated, tag = "12")]
+    pub(crate) written_names: Vec<u64>,
 }
 
 /// The partitions that the instance has copied from a leaving member.

@@ -151,7 +151,9 @@ impl Command {
         let mut edit = Edit { state, writer, request, next_stamp, added: Vec::new() };
         edit.remove(&self.update, &covered)?;
         if let Some(fold) = self.fold.as_ref().filter(|fold| fold.folder == writer.actor.0) {
-            edit.state.fold(&fold.retired, next_stamp, writer.idempotency_window);
+            // A horizon has only milliseconds, and must exclude every context so far.
+            edit.next_stamp = Stamp::at(next_stamp.wall() + Duration::from_millis(1));
+            edit.state.fold(&fold.retired, edit.next_stamp, writer.idempotency_window);
         }
 
         let began = previous.map_or(writer.now, |lifetime| lifetime.began.min(writer.now));

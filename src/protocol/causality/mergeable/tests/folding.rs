@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// The idempotency window of [`Replica::apply`], in milliseconds.
-const WINDOW: u64 = 600_000;
+/// A little more than the idempotency window of [`Replica::apply`], in milliseconds.
+const WINDOW: u64 = 601_000;
 const RETIRED: std::ops::Range<u64> = 10..20;
 
 /// Takes the step that is due in the `number`th window.
