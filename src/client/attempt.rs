@@ -8,13 +8,13 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use reqwest::{Method, Url};
 
 use super::inherit::Inherit;
-use super::is_url_safe;
 use super::retry::Failure;
+use super::{is_url_safe, proxy};
 use crate::kv::admin::MEMBER_HEADER;
 use crate::kv::wire::{self, Envelope, ProblemBody};
 use crate::kv::{
-    ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, RepairMode,
-    SiblingView, Value, WriteAnswer, WriteOptions,
+    ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions,
+    RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
 };
 #[cfg(feature = "tls")]
 use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
@@ -266,7 +266,7 @@ pub(super) async fn send(
         #[cfg(feature = "tls")]
         if let Some(cause) = TlsError::find(&error).filter(|_| not_sent) {
             let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
-            return Failure::NotSent(error.with_reason(crate::kv::ErrorReason::TlsHandshakeFailed));
+            return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));
         }
         let text = format!("{endpoint}: {}", error_chain(&error.without_url()));
         if not_sent {
@@ -291,7 +291,12 @@ pub(super) async fn send(
         let is_created = status == StatusCode::CREATED;
         Ok(SuccessResponse { headers, body: body.into(), is_not_modified, is_created, other_attempt_may_apply: false })
     } else {
-        Err(Failure::Rejected(decode_error(status, &body)))
+        let mut error = decode_error(status, &body);
+        let has_key = request.headers.iter().any(|(name, _)| name == wire::IDEMPOTENCY_KEY);
+        if error.outcome == Outcome::NotApplied && proxy::may_hide_write(&request.method, has_key, status, &headers) {
+            error.outcome = Outcome::Unknown;
+        }
+        Err(Failure::Rejected(error))
     }
 }
 
@@ -314,9 +319,9 @@ fn decode_error(status: StatusCode, body: &[u8]) -> Error {
             // A proxy may have forwarded the request before timing out.
             let refused = status.is_client_error() && status != StatusCode::REQUEST_TIMEOUT;
             let outcome = if refused { Outcome::NotApplied } else { Outcome::Unknown };
-            let detail =
-                format!("got {status} without a Quorate error body; check that the endpoint is a Quorate node");
-            Error::new(wire::unknown_code(status.as_u16()), outcome, detail)
+            let detail = format!("got {status} without a Quorate error body; {}", proxy::advice(status));
+            let error = Error::new(wire::unknown_code(status.as_u16()), outcome, detail);
+            if status == StatusCode::PAYLOAD_TOO_LARGE { error.with_reason(ErrorReason::ProxySizeLimit) } else { error }
         }
     }
 }

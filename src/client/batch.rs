@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::attempt::Request;
 use super::failover::RATE_BACKOFF;
+use super::proxy::MAX_PROXIED_BODY;
 use super::retry::is_rate_limited;
 use super::target::Route;
 use super::{Client, decode_json};
@@ -46,7 +47,7 @@ fn rate_delay(result: &BatchResult) -> Option<Duration> {
 }
 
 impl Client {
-    /// Sends up to 100 operations (4 MiB), split by owner. Those on one object run in order, in separate requests, as in
+    /// Sends up to 100 operations, split by owner and size. Those on one object run in order, in separate requests, as in
     /// [`kv::batch::batch`](crate::kv::batch::batch). Results are in request order. The batch is not atomic.
     ///
     /// By default every write gets an idempotency key, so a part can be retried on another node. An operation that a
@@ -96,7 +97,11 @@ impl Client {
             by_owner.entry(self.routed_address(item.id())).or_default().push((position, item));
         }
         // Encode all parts first, so that an invalid operation fails the batch before any is sent.
-        let parts: Vec<_> = by_owner.into_values().map(|items| self.encode_part(items)).collect::<Result<_, _>>()?;
+        let mut parts = Vec::new();
+        for items in by_owner.into_values() {
+            self.encode_parts(&items, &mut parts)?;
+        }
+
         let responses = join_all(parts.iter().map(|part| self.send_part(part, budget))).await;
         if responses.iter().all(Result::is_err) {
             let errors = responses.into_iter().filter_map(Result::err);
@@ -110,6 +115,20 @@ impl Client {
             results.extend(part.operations.iter().map(|(position, _)| *position).zip(response.unwrap_or_else(failed)));
         }
         Ok(results.into_values().collect())
+    }
+
+    /// Builds requests that a proxy's default limit allows, unless one operation alone exceeds it.
+    fn encode_parts(&self, items: &[(usize, BatchItem)], parts: &mut Vec<Part>) -> Result<(), Error> {
+        let part = self.encode_part(items.to_vec())?;
+        if items.len() == 1 || part.request.body.as_ref().is_none_or(|body| body.len() <= MAX_PROXIED_BODY) {
+            parts.push(part);
+            return Ok(());
+        }
+
+        drop(part);
+        let (first, second) = items.split_at(items.len() / 2);
+        self.encode_parts(first, parts)?;
+        self.encode_parts(second, parts)
     }
 
     /// Builds the request for some operations, of which there is at least one.

@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 
 use super::attempt::{Request, SuccessResponse, header};
-use super::retry::{Failure, Retry, RetryDecision, is_rate_limited};
+use super::retry::{Failure, Retry, RetryDecision};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
@@ -176,7 +176,7 @@ impl Client {
                 Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
                 Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
             };
-            let is_limited = matches!(&failure, Failure::Rejected(error) if is_rate_limited(error));
+            let is_limited = failure.is_rate_limit();
             let is_unavailable = matches!(&failure, Failure::Rejected(error) if lacks_replicas(error.code));
             match retry.on_failure(failure) {
                 // A write still in flight on another node may yet be applied.

@@ -60,6 +60,7 @@ mod indexes;
 mod inherit;
 mod lists;
 mod liveness;
+mod proxy;
 mod retry;
 mod routing;
 mod target;

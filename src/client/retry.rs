@@ -13,6 +13,13 @@ pub(super) enum Failure {
     Rejected(Error),
 }
 
+impl Failure {
+    /// Returns whether a `max_rate` has refused the attempt. Behind a proxy, its outcome can still be unknown.
+    pub(super) fn is_rate_limit(&self) -> bool {
+        matches!(self, Self::Rejected(error) if error.reason() == Some(ErrorReason::RateLimited))
+    }
+}
+
 /// The next step after a failed attempt.
 #[derive(Debug)]
 pub(super) enum RetryDecision {
@@ -61,8 +68,7 @@ impl Retry {
 
     /// Records a failed attempt. A write that may have been applied is retried only if it is idempotent (I-HONEST).
     pub(super) fn on_failure(&mut self, failure: Failure) -> RetryDecision {
-        let is_limited = matches!(&failure, Failure::Rejected(error) if is_rate_limited(error));
-        self.attempts += u32::from(!is_limited || self.max_attempts <= 1);
+        self.attempts += u32::from(!failure.is_rate_limit() || self.max_attempts <= 1);
         let (error, transient) = match failure {
             Failure::NotSent(error) => (error, true),
             Failure::NoResponse(detail) => (Error::new(ErrorCode::Unreachable, Outcome::Unknown, detail), true),

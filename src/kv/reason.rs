@@ -73,6 +73,8 @@ pub enum ErrorReason {
     BatchFull,
     /// A touch found no value, and changed nothing (404).
     NoValue,
+    /// A proxy between the client and the node has refused the request's size (413).
+    ProxySizeLimit,
 }
 
 impl ErrorReason {

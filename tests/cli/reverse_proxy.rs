@@ -1,8 +1,17 @@
-//! Runs the nginx server of `docs/guides/deploy.md` in front of a node.
+//! Runs nginx in front of two nodes, with the recipe of `docs/guides/deploy.md` and with its defaults.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Output};
+use std::time::Duration;
 
+use quorate::client::{Client, ClientConfig};
+use quorate::env::Env;
+use quorate::http::ServeLimits;
+use quorate::kv::batch::{BatchResult, Operation};
+use quorate::kv::{ErrorCode, Outcome};
+use quorate::{Bucket, Key, Kv as _, ObjectId, WriteOptions};
 use tempfile::TempDir;
 
 use crate::faults::{expect_exit, until};
@@ -25,6 +34,63 @@ const KEYS: [(&str, &str); 12] = [
     ("Zürich\n", "Z%C3%BCrich%0A"),
 ];
 
+fn recipe() -> &'static str {
+    let guide = include_str!("../../docs/guides/deploy.md");
+    guide.split_once("```nginx\n").unwrap().1.split_once("```").unwrap().0
+}
+
+fn has_nginx() -> bool {
+    let is_installed = Command::new("nginx").arg("-v").output().is_ok();
+    if !is_installed {
+        skip::skip("nginx is not installed");
+    }
+    is_installed
+}
+
+fn id(key: &str) -> ObjectId {
+    ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_owned()).unwrap())
+}
+
+fn local(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+/// Starts a relay to a node that drops the reply to each PUT or DELETE, and returns its address.
+fn losing_replies(node: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for proxy in listener.incoming() {
+            let upstream = TcpStream::connect(&node).unwrap();
+            std::thread::spawn(move || relay(&proxy.unwrap(), &upstream));
+        }
+    });
+    address
+}
+
+fn relay(mut proxy: &TcpStream, mut node: &TcpStream) {
+    let (sender, writes) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(length @ 1..) = proxy.read(&mut buffer) {
+                if buffer.starts_with(b"PUT ") || buffer.starts_with(b"DELETE ") {
+                    sender.send(()).unwrap();
+                }
+                node.write_all(&buffer[..length]).unwrap();
+            }
+        });
+
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = node.read(&mut buffer) {
+            if writes.try_recv().is_ok() || proxy.write_all(&buffer[..length]).is_err() {
+                break;
+            }
+        }
+        let _already_closed = proxy.shutdown(Shutdown::Both);
+    });
+}
+
 struct Proxy {
     url: String,
     _nginx: Process,
@@ -32,13 +98,21 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Starts nginx with the guide's block, in which only the two addresses are replaced.
-    fn start(node_port: u16) -> Self {
-        let guide = include_str!("../../docs/guides/deploy.md");
-        let block = guide.split_once("```nginx\n").unwrap().1.split_once("```").unwrap().0;
+    /// Starts nginx with the guide's recipe, in which only the addresses are replaced.
+    fn with_recipe(first: &str, second: &str) -> Self {
+        assert!(["127.0.0.1:7400", "127.0.0.1:7410"].iter().all(|node| recipe().contains(node)), "{}", recipe());
+        Self::start(&recipe().replace("127.0.0.1:7400", first).replace("127.0.0.1:7410", second))
+    }
+
+    /// Starts nginx with its own defaults.
+    fn with_defaults(first: &str, second: &str) -> Self {
+        let server = "server { listen 8080; location /db/ { proxy_pass http://nodes/; } }";
+        Self::start(&format!("upstream nodes {{ server {first}; server {second}; }} {server}"))
+    }
+
+    fn start(block: &str) -> Self {
         let address = ports::free_addresses(1).remove(0);
-        assert!(block.contains("listen 8080;") && block.contains("127.0.0.1:7400"), "{block}");
-        let block = block.replace("127.0.0.1:7400", &format!("127.0.0.1:{node_port}"));
+        assert!(block.contains("listen 8080;"), "{block}");
         let block = block.replace("listen 8080;", &format!("listen {address};"));
 
         let files = tempfile::tempdir().unwrap();
@@ -50,7 +124,7 @@ impl Proxy {
 
         let nginx = Command::new("nginx").args(["-c", "nginx.conf", "-p"]).arg(files.path()).spawn().unwrap();
         let nginx = Process(nginx);
-        until("nginx listens", || std::net::TcpStream::connect(&address).map(drop).map_err(|error| error.to_string()));
+        until("nginx listens", || TcpStream::connect(&address).map(drop).map_err(|error| error.to_string()));
         Self { url: format!("http://{address}/db"), _nginx: nginx, files }
     }
 
@@ -68,8 +142,12 @@ impl Proxy {
         assert!(response.contains("HTTP/1.1 204"), "{target}: {response}");
     }
 
+    fn try_run(&self, arguments: &[&str]) -> Output {
+        quorate(arguments).args(["--timeout", "20s", "--endpoint", &self.url]).output().unwrap()
+    }
+
     fn run(&self, arguments: &[&str]) -> Output {
-        let output = quorate(arguments).args(["--timeout", "20s", "--endpoint", &self.url]).output().unwrap();
+        let output = self.try_run(arguments);
         assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
         output
     }
@@ -77,12 +155,12 @@ impl Proxy {
 
 #[test]
 fn nginx_recipe_changes_no_key_and_no_metadata() {
-    if Command::new("nginx").arg("-v").output().is_err() {
-        return skip::skip("nginx is not installed");
+    if !has_nginx() {
+        return;
     }
     let _cpu = cpu::shared_blocking();
     let (_dev, base) = Process::dev();
-    let proxy = Proxy::start(base);
+    let proxy = Proxy::with_recipe(&local(base), &local(base + 10));
     let direct = |arguments: &[&str]| stdout(&expect_exit(0, base, &[arguments, &["--timeout", "20s"]].concat()));
 
     for (key, path) in KEYS {
@@ -110,4 +188,84 @@ fn nginx_recipe_changes_no_key_and_no_metadata() {
     let header = format!("X-Long: {}", "h".repeat(20_000));
     proxy.put("large/k", &["--data-binary", &format!("@{}", file.display()), "--header", &header]);
     assert_eq!(proxy.run(&["get", "large", "k"]).stdout.len(), 1_500_000);
+}
+
+#[test]
+fn write_whose_reply_is_lost_is_never_reported_as_not_applied() {
+    const UNKNOWN: Option<i32> = Some(6);
+    if !has_nginx() {
+        return;
+    }
+    let _cpu = cpu::shared_blocking();
+    let (_dev, base) = Process::dev();
+    let direct =
+        |code, arguments: &[&str]| stdout(&expect_exit(code, base, &[arguments, &["--timeout", "20s"]].concat()));
+    direct(0, &["drain", "--node", "n2"]);
+
+    // After its first failure, nginx sends everything to the drained node.
+    let lossy = format!("{} fail_timeout=1h", losing_replies(local(base)));
+    let drained = format!("{} backup", local(base + 10));
+
+    // Each command retries for some seconds, so they run at once.
+    direct(0, &["put", "b", "deleted", "v", "-w", "all"]);
+    let through_defaults = |arguments: &[&str]| Proxy::with_defaults(&lossy, &drained).try_run(arguments);
+    let outputs = std::thread::scope(|scope| {
+        let delete = scope.spawn(|| through_defaults(&["delete", "b", "deleted"]));
+        [through_defaults(&["put", "b", "stored", "v"]), delete.join().unwrap()]
+    });
+    assert_eq!(direct(0, &["get", "b", "stored"]), "v");
+    direct(3, &["get", "b", "deleted"]);
+    for output in outputs {
+        assert_eq!(output.status.code(), UNKNOWN, "{}", stderr(&output));
+    }
+
+    // With the recipe, any client can trust a refusal, because no request is sent twice.
+    let proxy = Proxy::with_recipe(&lossy, &drained);
+    let lost = proxy.curl("b/lost", &["--request", "DELETE"]);
+    assert!(lost.contains("HTTP/1.1 502"), "{lost}");
+    let refused = proxy.curl("b/refused", &["--request", "PUT", "--data", "v"]);
+    assert!(refused.contains("not_applied") && refused.contains("Quorate-Proxy: no-repeats"), "{refused}");
+    direct(3, &["get", "b", "refused"]);
+
+    let mut config = ClientConfig::new([proxy.url.clone()]);
+    config.max_attempts = 1;
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let error = runtime.block_on(async {
+        let client = Client::new(config, Env::real()).unwrap().without_routing();
+        client.put(id("refused"), "v".into(), WriteOptions::default()).await.unwrap_err()
+    });
+    assert_eq!((error.code, error.outcome), (ErrorCode::NotServing, Outcome::NotApplied));
+}
+
+#[tokio::test]
+async fn default_size_limit_of_nginx_fails_no_batch_and_is_named_otherwise() {
+    if !has_nginx() {
+        return;
+    }
+    let _cpu = cpu::shared().await;
+    let (_dev, base) = Process::dev();
+    let proxy = Proxy::with_defaults(&local(base), &local(base + 10));
+
+    expect_exit(0, base, &["bucket", "set", "large", "max_value=2MiB", "--timeout", "20s"]);
+    let file = proxy.files.path().join("value");
+    fs::write(&file, vec![b'v'; 1_500_000]).unwrap();
+    let mut put = quorate(["put", "large", "k", "-", "--timeout", "20s", "--endpoint", &proxy.url]);
+    let refused = put.stdin(fs::File::open(file).unwrap()).output().unwrap();
+    let message = stderr(&refused);
+    assert!(message.contains("client_max_body_size") && message.contains("next: raise the proxy's limit"), "{message}");
+
+    let put = |index: usize| {
+        let options = WriteOptions { timeout: Duration::from_secs(20), ..WriteOptions::default() };
+        Operation::Put(id(&index.to_string()), "v".repeat(300_000).into(), options)
+    };
+    let client = Client::connect([proxy.url.clone()]).unwrap().without_routing();
+    let results = client.batch((0..7).map(put).collect()).await.unwrap();
+    assert_eq!(results.iter().filter(|result| matches!(result, BatchResult::Wrote(Ok(_)))).count(), 7, "{results:?}");
+}
+
+#[test]
+fn nodes_keep_an_idle_connection_for_longer_than_the_proxy() {
+    let (_, rest) = recipe().split_once("keepalive_timeout ").unwrap();
+    let seconds = rest.split_once("s;").unwrap().0.parse().unwrap();
+    assert!(ServeLimits::default().head_time > Duration::from_secs(seconds));
 }

@@ -246,6 +246,8 @@ async fn foreign_responses_are_not_reported_as_bad_parameter() {
         assert_eq!((error.code, error.outcome), (code, outcome), "{status}: {error}");
         let expected_text = if body.starts_with('{') {
             "409 later: of a later version"
+        } else if status.starts_with("502") {
+            "a proxy got no reply from a node"
         } else {
             "check that the endpoint is a Quorate node"
         };

@@ -253,3 +253,28 @@ def test_the_client_leaves_a_frozen_endpoint_and_stays_away(cluster):
         frozen.accept()[0].close()
         with pytest.raises(BlockingIOError):
             frozen.accept()
+
+
+@pytest.mark.parametrize(
+    ("headers", "error"),
+    [
+        ({}, NotAppliedError),
+        ({"server": "nginx"}, UnknownOutcomeError),
+        ({"via": "1.1 proxy"}, UnknownOutcomeError),
+        ({"server": "nginx", "quorate-proxy": "no-repeats"}, NotAppliedError),
+    ],
+)
+def test_a_refusal_is_not_final_behind_a_proxy_that_may_repeat_the_write(headers, error):
+    with (
+        proxy(lambda _: problem(503, "not_serving", "not_applied", headers)) as (url, _),
+        Client(url, max_attempts=1, timeout=60) as client,
+        pytest.raises(error),
+    ):
+        client.bucket("b").put("k", b"v", blind=True)
+
+
+def test_a_batch_fits_the_default_size_limit_of_nginx_and_a_refusal_names_it():
+    with proxy(lambda _: httpx.Response(413, text="<html>")) as (url, requests), Client(url, timeout=60) as client:
+        results = client.bucket("b").batch([Put(str(index), bytes(300_000), blind=True) for index in range(7)])
+    assert max(len(request.body) for request in requests) <= 1 << 20
+    assert all("client_max_body_size" in str(result) for result in results)

@@ -22,8 +22,8 @@ import type { ReadResult, WriteResult } from './results.js';
 import { abortable, backoff, sleep } from './time.js';
 
 const MAX_OPERATIONS = 100;
-/** A node accepts 4 MiB. The rest is left for floor tokens. */
-const MAX_BYTES = 3 << 20;
+/** By default, nginx accepts 1 MiB. The rest is left for floor tokens. */
+const MAX_BYTES = 768 << 10;
 /** The fields that make a patch more than a plain increment. */
 const ORDERED_FIELDS = ['add', 'remove', 'set', 'clear', 'context', 'if_match', 'if_none_match'] as const;
 

@@ -5,6 +5,7 @@ import { fromBase64 } from './encode.js';
 import { ERROR_CODES, ERROR_REASONS, type Failure } from './errors.js';
 import { decodeExplain } from './explain.js';
 import type { Key } from './options.js';
+import { advice } from './proxy.js';
 import { Entry, ReadResult, type Sibling, WriteResult } from './results.js';
 
 /** A response that has been read to its end. */
@@ -153,7 +154,7 @@ export function decodeFailure({ status, headers, body }: Reply): Failure {
   } catch {
     // A proxy may have forwarded the request before it failed.
     const mayApply = status >= 500 || status === 408;
-    const detail = `got status ${status} without a Quorate error body; check that the endpoint is a node's client port`;
+    const detail = `got status ${status} without a Quorate error body; ${advice(status)}`;
     const code = mayApply ? 'unreachable' : status === 429 ? 'overloaded' : 'unexpected';
     return { code, detail, mayApply, retryAfterMs };
   }

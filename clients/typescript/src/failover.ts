@@ -17,6 +17,7 @@ import { type Request, toByteString } from './encode.js';
 import { type Failure, isTransient, lacksReplicas, toError } from './errors.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
 import type { CacheProblem } from './problems.js';
+import { mayHideWrite } from './proxy.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
 import { traceHeaders } from './trace.js';
@@ -184,7 +185,11 @@ export class Nodes {
       signal?.removeEventListener('abort', abort);
     }
     const succeeded = (reply.status >= 200 && reply.status < 300) || (reply.status === 304 && request.waitMs);
-    if (!succeeded) return { failure: decodeFailure(reply) };
+    if (!succeeded) {
+      const failure = decodeFailure(reply);
+      failure.mayApply ||= mayHideWrite(request.method, reply.status, reply.headers);
+      return { failure };
+    }
     try {
       return { value: decode(reply) };
     } catch (error) {

@@ -240,3 +240,24 @@ test('a call moves on from an endpoint that trickles the head or body of its res
   };
   await Promise.all(starts.map(readThrough));
 });
+
+test('a refusal is not final behind a proxy that may repeat the write', async () => {
+  for (const [headers, kind] of [
+    [{}, NotAppliedError],
+    [{ server: 'nginx' }, UnknownOutcomeError],
+    [{ via: '1.1 proxy' }, UnknownOutcomeError],
+    [{ server: 'nginx', 'quorate-proxy': 'no-repeats' }, NotAppliedError],
+  ] as const) {
+    const { client } = intercept(() => problem(503, 'not_serving', 'not_applied', headers), { maxAttempts: 1 });
+    await failure<RequestError>(blindPut(client), kind);
+  }
+});
+
+test('a batch fits the default size limit of nginx, and a refusal names it', async () => {
+  const { client, requests } = intercept(() => new Response('<html>', { status: 413 }));
+  const value = 'v'.repeat(300_000);
+  const puts = [...'abcdefg'].map((key) => ({ op: 'put' as const, key, value, blind: true }));
+  const results = await client.bucket('b', text).batch(puts);
+  assert.ok(requests.every(({ body }) => new Blob([body as string]).size <= 1 << 20));
+  assert.ok(results.every((result) => result instanceof Error && result.message.includes('client_max_body_size')));
+});

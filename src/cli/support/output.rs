@@ -85,6 +85,9 @@ impl Failure {
                 "check that the missing members have stopped, then run `quorate layout accept-data-loss`"
             }
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
+            _ if error.reason() == Some(ErrorReason::ProxySizeLimit) => {
+                "raise the proxy's limit, or give a node's own address with --endpoint"
+            }
             _ if matches!(error.reason(), Some(ErrorReason::TlsHandshakeFailed | ErrorReason::TlsRequired)) => {
                 "a node with TLS needs --endpoint https://HOST:PORT, with a host in its certificate, and --ca-file"
             }

@@ -47,7 +47,8 @@ impl Default for ServeLimits {
     fn default() -> Self {
         Self {
             max_connections: 4096,
-            head_time: Duration::from_secs(30),
+            // A load balancer must close an idle connection first, and most do so after 60 seconds.
+            head_time: Duration::from_secs(65),
             max_head: 128 * 1024,
             drain: Duration::from_secs(20),
         }

@@ -25,8 +25,8 @@ BatchResult = ReadResult[T] | WriteResult | RequestError
 _Reply = ReadResult[T] | WriteResult | Failure
 
 _MAX_OPERATIONS = 100
-# A node accepts 4 MiB. The rest is left for floor tokens.
-_MAX_BYTES = 3 << 20
+# By default, nginx accepts 1 MiB. The rest is left for floor tokens.
+_MAX_BYTES = 768 << 10
 # The fields that make a patch more than a plain increment.
 _ORDERED_FIELDS = {"add", "remove", "set", "clear", "context", "if_match", "if_none_match"}
 

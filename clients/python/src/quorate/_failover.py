@@ -28,6 +28,7 @@ from ._moment import Moment
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
 from ._problems import CacheProblem
+from ._proxy import may_hide_write
 from ._trace import InjectTrace, trace_headers
 from ._wire import Request, decode_failure, format_duration, seconds
 
@@ -133,7 +134,7 @@ class Nodes:
                     detail = f"{self._endpoints[node]} sent a malformed response ({error!r}); is it a Quorate node?"
                     failure = Failure(ErrorCode.UNEXPECTED, detail, may_apply=True)
             else:
-                failure = self._failure(node, reply)
+                failure = self._failure(node, request, reply)
             # The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
             may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
 
@@ -195,8 +196,9 @@ class Nodes:
             extensions={"timeout": timeout.as_dict(), "time_limit": attempt_limit + wait_and_grace},
         )
 
-    def _failure(self, node: int, reply: Reply) -> Failure:
+    def _failure(self, node: int, request: Request, reply: Reply) -> Failure:
         if isinstance(reply, httpx.Response):
-            return decode_failure(reply)
+            failure = decode_failure(reply)
+            return replace(failure, may_apply=True) if may_hide_write(request.method, reply) else failure
         was_sent = not isinstance(reply, httpx.ConnectError | httpx.ConnectTimeout)
         return Failure(ErrorCode.UNREACHABLE, f"no response from {self._endpoints[node]}: {reply!r}", was_sent)

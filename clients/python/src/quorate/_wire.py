@@ -18,6 +18,7 @@ from ._codecs import Codec, encode_json
 from ._errors import ErrorCode, ErrorReason, Failure
 from ._explain import decode_explain
 from ._operations import Duration, Key, Operation
+from ._proxy import advice
 from ._results import Entry, ReadResult, Sibling, WriteResult
 
 T = TypeVar("T")
@@ -243,5 +244,5 @@ def decode_failure(response: httpx.Response) -> Failure:
         status = response.status_code
         may_apply = status >= 500 or status == 408
         code = ErrorCode.UNREACHABLE if may_apply else ErrorCode.OVERLOADED if status == 429 else ErrorCode.UNEXPECTED
-        detail = f"got status {status} without a Quorate error body; check that the endpoint is a node's client port"
+        detail = f"got status {status} without a Quorate error body; {advice(status)}"
         return Failure(code, detail, may_apply, retry_after=retry_after)
