@@ -44,7 +44,7 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 10001 --home-dir /var/lib/quorate --shell /usr/sbin/nologin quorate \
-    && install -d -o quorate -g quorate -m 0750 /var/lib/quorate \
+    && install -d -o quorate -g quorate -m 0750 /var/lib/quorate /var/lib/quorate-membership \
     && install -d /etc/quorate
 COPY --from=build /quorate /usr/local/bin/quorate
 COPY config/quorate.toml /etc/quorate/quorate.toml

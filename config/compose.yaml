@@ -50,6 +50,7 @@ services:
     ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401", "127.0.0.1:7403:6379"]
     volumes:
       - alpha-data:/var/lib/quorate
+      - alpha-membership:/var/lib/quorate-membership
       - alpha-tmp:/tmp
       - ./node1.toml:/etc/quorate/quorate.toml:ro
   beta:
@@ -58,6 +59,7 @@ services:
     ports: ["127.0.0.1:7410:7400", "127.0.0.1:7411:7401", "127.0.0.1:7413:6379"]
     volumes:
       - beta-data:/var/lib/quorate
+      - beta-membership:/var/lib/quorate-membership
       - beta-tmp:/tmp
       - ./node2.toml:/etc/quorate/quorate.toml:ro
   gamma:
@@ -66,6 +68,7 @@ services:
     ports: ["127.0.0.1:7420:7400", "127.0.0.1:7421:7401", "127.0.0.1:7423:6379"]
     volumes:
       - gamma-data:/var/lib/quorate
+      - gamma-membership:/var/lib/quorate-membership
       - gamma-tmp:/tmp
       - ./node3.toml:/etc/quorate/quorate.toml:ro
 
@@ -100,6 +103,10 @@ volumes:
   alpha-data:
   beta-data:
   gamma-data:
+  # With these, a node that has lost its data volume creates no second cluster.
+  alpha-membership:
+  beta-membership:
+  gamma-membership:
   # For the temporary files of `quorate backup restore` and `quorate import`.
   alpha-tmp:
   beta-tmp:

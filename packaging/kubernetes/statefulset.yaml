@@ -79,6 +79,13 @@ spec:
             # Number of nodes needed for bootstrap. Leave it unchanged when you add pods.
             - name: QUORATE_NODE__BOOTSTRAP_EXPECT
               value: "3"
+            # Create this ConfigMap once the cluster runs. From then on, pods with new volumes only join.
+            - name: QUORATE_NODE__MEMBERSHIP__CLUSTER_EXISTS
+              valueFrom:
+                configMapKeyRef:
+                  name: quorate-cluster
+                  key: exists
+                  optional: true
           ports:
             - name: client
               containerPort: 7400

@@ -34,10 +34,20 @@ impl Node {
         storage: Arc<dyn Storage>,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
+        Self::start_with_options(env, config, NodeOptions::default(), storage, transport)
+    }
+
+    pub(crate) fn start_with_options(
+        env: Env,
+        config: Config,
+        options: NodeOptions,
+        storage: Arc<dyn Storage>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Self, StartError> {
         startup::start(NodeParts {
             host: Host::new(&env),
             config,
-            options: NodeOptions::default(),
+            options,
             security: Arc::default(),
             storage,
             transport,

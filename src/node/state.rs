@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use super::admin::faults::FaultInjection;
+use super::buckets::second_cluster;
 use super::inspect::Inspector;
 use super::lifecycle::workers::Workers;
 use super::{Config, NodeOptions};
@@ -124,7 +125,11 @@ impl NodeState {
 
     /// Returns the token signing keys, or `not_serving` if the node is not accepting requests.
     pub(super) fn ensure_serving(&self) -> Result<Arc<TokenKeys>, Error> {
-        let reason = match self.join_state() {
+        let join_state = match self.join_state() {
+            JoinState::Refused(_) if second_cluster::is_exporting() => JoinState::Serving,
+            other => other,
+        };
+        let reason = match join_state {
             _ if self.is_draining() => "it is drained or shutting down".to_owned(),
             _ if self.peers.degradation().misses_layout() => MISSES_LAYOUT.to_owned(),
             JoinState::Serving => match self.token_keys() {
@@ -171,13 +176,18 @@ impl NodeState {
         *keys = Some(Arc::new(TokenKeys::new(&secrets)));
     }
 
+    /// Returns whether the settings would let this node create a cluster by itself if it lost its disk.
+    pub(super) fn may_bootstrap_alone(&self) -> bool {
+        let Config { node, .. } = &self.config;
+        seedless(&node.seeds, &node.peer_address) && !self.options.load().cluster_exists
+    }
+
     pub(super) fn publish_heartbeat_flags(&self) {
         let read_only = self.replica.health().is_read_only();
         // All owners of a key may be leaving, and one must coordinate its writes.
         let draining = self.is_draining() && !self.is_leaving.get();
         let writes_blocked = self.replica.identity().write_block_reason().is_some();
-        let Config { node, .. } = &self.config;
-        let seedless = seedless(&node.seeds, &node.peer_address);
+        let seedless = self.may_bootstrap_alone();
         let deletes_only = self.replica.health().disk_space().is_below_reserve();
         let in_doubt = !self.replica.health().unsynced().is_empty();
         let pauses = self.worker_registry.all().iter().any(repair::Worker::is_paused);

@@ -144,6 +144,8 @@ struct Machine {
     crashed: Vec<Peers>,
     /// Configuration override for this machine's future processes.
     config_override: Option<ConfigOverride>,
+    /// The options of its future processes, unless they belong to a fleet.
+    options: NodeOptions,
     incarnation: Option<Incarnation>,
 }
 
@@ -257,6 +259,7 @@ impl Cluster {
             process_count: 0,
             process: None,
             config_override: None,
+            options: NodeOptions::default(),
             incarnation: None,
         };
         machines.push(machine);
@@ -314,6 +317,12 @@ impl Cluster {
     /// Overrides the configuration of the machine's future processes.
     pub fn configure(&self, machine: usize, configure: impl Fn(&mut Config) + Send + 'static) {
         self.inner.machines.lock()[machine].config_override = Some(Box::new(configure));
+    }
+
+    /// Changes the options of the machine's future processes.
+    #[cfg(feature = "unstable")]
+    pub fn configure_options(&self, machine: usize, configure: impl FnOnce(&mut NodeOptions)) {
+        configure(&mut self.inner.machines.lock()[machine].options);
     }
 
     /// Makes the future processes members of a fleet, which use no disk.
@@ -387,7 +396,10 @@ impl Cluster {
                 let builder = configure(Node::builder().config(config)).ephemeral(true);
                 Box::pin(builder.env(env.clone()).transport(transport).start()).instrument(span).await
             }
-            None => Node::start_on(env.clone(), config, storage, transport).instrument(span).await,
+            None => {
+                let options = self.inner.machines.lock()[machine].options.clone();
+                span.in_scope(|| Node::start_with_options(env.clone(), config, options, storage, transport))
+            }
         };
         let node = match started {
             Ok(node) => node,

@@ -95,6 +95,7 @@ pub(super) enum Frame {
         hello: Arc<Hello>,
         /// The dialler's layout lists a member at this address.
         to_member: bool,
+        member_since: Option<crate::protocol::types::Wall>,
     },
     Opened {
         dial: u64,

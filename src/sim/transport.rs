@@ -24,7 +24,7 @@ use crate::platform::env::{BoxFuture, Clock as _, Tasks};
 use crate::platform::transport::handshake::{HandshakeError, check_same_cluster};
 use crate::platform::transport::messages::{RefusalCode, Reply, Request};
 use crate::platform::transport::{CallError, CallResponse, Handler, Hello, NO_LISTENER, Transport};
-use crate::protocol::types::StoreId;
+use crate::protocol::types::{StoreId, Wall};
 
 /// Listener's side of a connection.
 pub(super) struct Accepted {
@@ -278,7 +278,8 @@ impl Call {
         let to_member = handler.lists(&self.to);
         let (sender, receiver) = oneshot::channel();
         let waiting = self.wait_for(|_| Wait::Connection(sender))?;
-        let frame = Frame::Open { dial: waiting.id, hello: hello.clone(), to_member };
+        let frame =
+            Frame::Open { dial: waiting.id, hello: hello.clone(), to_member, member_since: handler.member_since() };
         self.net.post(Packet { from: waiting.from.clone(), to: self.to.clone(), frame });
         let opened = receiver.await.map_err(|_| not_serving())??;
         let mut fabric = self.net.fabric();
@@ -288,7 +289,7 @@ impl Call {
         }
         let handler = endpoint.handler.clone();
         drop(fabric);
-        admit(&*handler, &hello, &opened.hello, None).map_err(|reason| reason.into_call_error(&self.to))?;
+        admit(&*handler, &hello, &opened.hello, None, None).map_err(|reason| reason.into_call_error(&self.to))?;
         let mut fabric = self.net.fabric();
         if let Some((_, endpoint)) = fabric.endpoint_of(self.process) {
             endpoint.dialed.insert(self.to.clone(), opened.clone());
@@ -313,10 +314,16 @@ struct Registered {
 }
 
 /// Applies the handshake's cluster check and the handler's admission rules. Secrets are not simulated.
-fn admit(handler: &dyn Handler, mine: &Hello, peer: &Hello, dialled: Option<String>) -> Result<(), SimConnectError> {
+fn admit(
+    handler: &dyn Handler,
+    mine: &Hello,
+    peer: &Hello,
+    dialled: Option<String>,
+    member_since: Option<Wall>,
+) -> Result<(), SimConnectError> {
     check_same_cluster(mine, peer, dialled).map_err(|refused| {
         if let HandshakeError::OtherCluster { stranger, .. } = &refused {
-            handler.overhear(stranger);
+            handler.overhear_member(stranger, member_since);
         }
         SimConnectError::OtherCluster(refused.to_string())
     })?;
@@ -342,7 +349,9 @@ impl SimNet {
     /// Dispatches an arrived frame to its recipient.
     pub(super) fn deliver(&self, Packet { from, to, frame }: Packet) {
         match frame {
-            Frame::Open { dial, hello, to_member } => self.handle_open(from, to, dial, hello, to_member),
+            Frame::Open { dial, hello, to_member, member_since } => {
+                self.handle_open(from, to, dial, hello, to_member, member_since)
+            }
             Frame::Opened { dial, answer } => {
                 if let Some(Pending { wait: Wait::Connection(sender), .. }) = self.fabric().pending.remove(&dial) {
                     let answer = answer.map(|(connection, hello)| Dialed { connection, hello });
@@ -366,7 +375,15 @@ impl SimNet {
         }
     }
 
-    fn handle_open(&self, from: Address, to: Address, dial: u64, hello: Arc<Hello>, to_member: bool) {
+    fn handle_open(
+        &self,
+        from: Address,
+        to: Address,
+        dial: u64,
+        hello: Arc<Hello>,
+        to_member: bool,
+        member_since: Option<Wall>,
+    ) {
         let listener = {
             let fabric = self.fabric();
             if fabric.silent.contains(&to) {
@@ -375,7 +392,7 @@ impl SimNet {
             fabric.endpoints.get(&to).map(|endpoint| (endpoint.handler.clone(), endpoint.hello.clone()))
         };
         let dialled = to_member.then(|| to.to_string());
-        let answer = match listener.map(|(handler, mine)| admit(&*handler, &mine, &hello, dialled)) {
+        let answer = match listener.map(|(handler, mine)| admit(&*handler, &mine, &hello, dialled, member_since)) {
             None => Err(SimConnectError::NoListener),
             Some(Err(reason)) => Err(reason),
             Some(Ok(())) => {

@@ -42,6 +42,8 @@ mod membership;
 mod memory_budget;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod mergeable;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod one_cluster;
 #[cfg(feature = "cli")]
 mod operations;
 #[cfg(feature = "backup")]

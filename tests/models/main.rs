@@ -25,6 +25,8 @@ mod gc;
 mod generations;
 mod handoff;
 mod linearizable;
+#[cfg(feature = "unstable")]
+mod one_cluster;
 mod paxos;
 mod records;
 mod recovery;

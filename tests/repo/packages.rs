@@ -184,6 +184,9 @@ fn compose_file_describes_a_three_node_cluster() {
         let config: toml::Table = toml::from_str(&read(&format!("config/{file}"))).unwrap();
         let node_config = &config["node"];
         assert_eq!(listen_ports(node_config), all_ports(), "{file}");
+        let (directory, _) = node_config["membership"]["file"].as_str().unwrap().rsplit_once('/').unwrap();
+        assert!(volumes.contains(&format!("{name}-membership:{directory}").as_str()), "the file must outlast the data");
+        assert!(read("Dockerfile").contains(directory), "the image's user must own {directory}");
         assert_eq!(node_config["advertise"].as_str(), Some(format!("{name}:{peer}").as_str()));
         let seeds: Vec<_> =
             node_config["seeds"].as_array().unwrap().iter().map(|seed| seed.as_str().unwrap()).collect();
@@ -286,6 +289,10 @@ fn pods_discover_each_other_before_they_are_ready() {
     assert_eq!(environment["QUORATE_NODE__ADVERTISE"], address("$(POD_NAME)"));
     assert_eq!(environment["QUORATE_NODE__SEEDS"], format!("{service}:{peer}"), "the seed must resolve to every pod");
     assert_eq!(environment["QUORATE_NODE__BOOTSTRAP_EXPECT"], replicas.to_string());
+    let source = &entry(&node["env"], "QUORATE_NODE__MEMBERSHIP__CLUSTER_EXISTS")["valueFrom"]["configMapKeyRef"];
+    let [map, key] = ["name", "key"].map(|field| source[field].as_str().unwrap());
+    assert_eq!(source["optional"], true, "the first start has no such map");
+    assert!(read("docs/guides/packaging.md").contains(&format!("create configmap {map} --from-literal={key}=true")));
     // Kubernetes expands $(POD_NAME) only in entries after its definition.
     let order: Vec<&str> =
         node["env"].as_array().unwrap().iter().map(|entry| entry["name"].as_str().unwrap()).collect();
@@ -542,7 +549,10 @@ fn systemd_unit_matches_the_server() {
         "a restart cannot fix an invalid configuration"
     );
     let state = format!("/var/lib/{}", one("Service.StateDirectory"));
-    assert!(!unit.contains_key("Service.Environment"), "variables would override the configuration file");
+    assert_eq!(unit["Service.Environment"].len(), 1, "other variables would override the configuration file");
+    let membership = format!("/var/lib/{}/membership", unit["Service.StateDirectory"][1]);
+    assert_eq!(one("Service.Environment"), format!("QUORATE_NODE__MEMBERSHIP__FILE={membership}"));
+    assert!(!membership.starts_with(&format!("{state}/")), "the file must outlast the data disk");
     assert_variables_exist(&read(UNIT), UNIT);
     assert!(all_ports().iter().all(|port| *port >= 1024), "the service has no capability to bind a lower port");
     // The boot ID is read from /proc/sys. Hiding it would make a machine crash look like a process crash.

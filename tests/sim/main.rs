@@ -52,6 +52,7 @@ mod mergeable;
 mod missed_writes;
 mod nearest;
 mod older_fields;
+mod one_cluster;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
@@ -66,6 +67,7 @@ mod readiness;
 #[path = "../support/redis.rs"]
 mod redis;
 mod regions;
+mod rejections;
 mod relay;
 mod replica_counts;
 mod reply_rewriting;

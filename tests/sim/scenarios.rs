@@ -191,12 +191,12 @@ fn accidental_new_cluster_stops_serving_when_old_cluster_connects() {
             let stays_out = || matches!(cluster.node(2).unwrap().join_state(), JoinState::Refused(_));
             assert!(cluster.until(10 * SECOND, stays_out).await, "{:?}", cluster.health_problems());
             let aside = cluster.node(2).unwrap();
-            assert!(aside.ready().unwrap_err().contains("of its own"), "not ready");
+            assert!(aside.ready().unwrap_err().contains("second cluster"), "not ready");
             let status = aside.status();
             assert_eq!(status.health, "not_serving");
             let has_warning =
                 |what: &str| status.attention.iter().any(|a| a.code == "stays_out" && a.text.contains(what));
-            assert!(has_warning("lists n2:7402 as a member") && has_warning("that cluster's node.seeds"), "{status:?}");
+            assert!(has_warning("lists n2:7402 as a member") && has_warning("reset the store"), "{status:?}");
             for refused in [
                 put(&cluster, 2, "k", "aside", 1).await.map(drop).unwrap_err(),
                 get(&cluster, 2, "k", 1).await.map(drop).unwrap_err(),

@@ -88,6 +88,7 @@ test_stateful_set() {
   sed -i '/^\[cluster\]/a partitions = 32' packaging/kubernetes/quorate.toml
   step "bootstrapping"
   change follow docs/guides/packaging.md 'create namespace'
+  follow docs/guides/packaging.md 'create configmap'
   start_writer client "$(bucket_url http://quorate.quorate.svc.cluster.local:7400)"
   step "rolling out an update"
   without_failures client change kubectl set env "$WORKLOAD" QUORATE_NODE__MEMORY=900MiB

@@ -126,6 +126,9 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.collect.linger", Restart, |s, v| set(&mut s.config.node.collect_linger, v.duration())),
     ("node.snapshots.dir", Restart, |s, v| set(&mut s.snapshots_dir, v.path().map(Some))),
     ("node.membership.auto_join", Reload, |s, v| set(&mut s.config.node.auto_join, v.boolean())),
+    ("node.membership.cluster_exists", Restart, |s, v| set(&mut s.options_mut().cluster_exists, v.boolean())),
+    ("node.membership.file", Restart, |s, v| set(&mut s.options_mut().membership_file, v.path().map(Some))),
+    ("node.membership.replaces", Restart, |s, v| set(&mut s.options_mut().replaces_cluster, v.cluster_id().map(Some))),
     ("node.log.filter", Reload, |s, v| set(&mut s.log.filter, v.log_filter())),
     ("node.log.slow", Reload, |s, v| set(&mut s.config.node.slow, v.duration())),
     ("node.log.format", Restart, |s, v| {

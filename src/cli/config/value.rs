@@ -10,6 +10,7 @@ use super::units::host_port;
 use crate::dynamo::replica::Reserve;
 use crate::node::SampleRate;
 use crate::protocol::quorum::{Level, LevelError};
+use crate::protocol::types::ClusterId;
 use crate::protocol::types::parse::{self, ParseError};
 
 /// Error for a value that does not have the form its setting requires.
@@ -161,6 +162,10 @@ impl RawValue {
     pub(super) fn path(&self) -> Result<PathBuf, ValueError> {
         // The value is not repeated, because it may be a secret given in place of its file.
         self.text().map(PathBuf::from).map_err(|_| ValueError::Path)
+    }
+
+    pub(super) fn cluster_id(&self) -> Result<ClusterId, ValueError> {
+        self.as_typed().parse().map_err(|_| self.expected("a cluster ID, as in `quorate status`"))
     }
 
     pub(super) fn level(&self) -> Result<Level, ValueError> {

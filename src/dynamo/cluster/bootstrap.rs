@@ -1,36 +1,39 @@
 //! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use super::fleet::Discovery;
 use super::joiners::Joiners;
+use super::replacement::ReplacementGuard;
 use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
 use super::survivors::Survivors;
 use super::{
-    DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, joiner_space, reachability,
+    DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, NodeContext, joiner_space,
+    reachability,
 };
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
+use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
 use crate::platform::transport::messages::probes::{ExclusionProbe, QueryFreeSpace, QueryRelease};
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
-use crate::platform::transport::{ForeignNode, Hello};
 use crate::protocol::ring::bootstrap::{
-    Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, bootstrapped_by_mistake,
+    Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, StartOptions, seedless,
 };
 use crate::protocol::ring::{Chain, Layout, Member, Release};
-use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{ClusterId, Setting};
 
 /// Timeout of one probe to a seed.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -48,6 +51,36 @@ pub struct BootstrapOptions {
     pub auto_join: Setting<bool>,
 }
 
+/// The settings that keep a node from serving in a second cluster (I-ONE).
+#[derive(Default)]
+pub(crate) struct Precautions {
+    /// With this, the node creates no cluster, and also asks the members that call it for admission.
+    pub(crate) cluster_exists: Option<ClusterEvidence>,
+    /// Time after its start before which the first seed creates no cluster.
+    pub(crate) bootstrap_delay: Duration,
+    /// An older cluster that this one is meant to replace.
+    pub(crate) replaces: Option<ClusterId>,
+}
+
+/// The source from which a node knows that its cluster exists.
+pub(crate) enum ClusterEvidence {
+    Setting,
+    File(PathBuf),
+}
+
+impl ClusterEvidence {
+    fn explain_wait(&self, why: &str) -> String {
+        let remedy = match self {
+            Self::Setting => "turn off node.membership.cluster_exists".to_owned(),
+            Self::File(path) => format!("delete {}", path.display()),
+        };
+        format!(
+            "this node knows that its cluster exists, and has reached no member yet ({why}). Start a member, or add one \
+             to node.seeds. Only if no member has data any more, {remedy} and restart to create a new cluster"
+        )
+    }
+}
+
 /// Service that bootstraps or joins a cluster, and handles peers' probe, layout and Paxos requests.
 #[derive(Clone)]
 pub struct ClusterService {
@@ -63,6 +96,8 @@ struct Inner {
     seeds: Mutex<Seeds>,
     seed_lookup: SeedLookup,
     survivors: Survivors,
+    cluster_exists: Option<ClusterEvidence>,
+    replacement_guard: ReplacementGuard,
     is_fleet: bool,
     /// Former fellow members, through which a fleet's member can also rejoin.
     contacts: Vec<String>,
@@ -81,7 +116,7 @@ impl ClusterService {
     /// Creates the service. It is idle until [`Self::bootstrap_or_join`] is called.
     #[must_use]
     pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
-        Self::with_fleet(env, peers, manager, options, None, Duration::ZERO)
+        Self::with_fleet(env, peers, manager, options, None, Precautions::default())
     }
 
     /// Like [`Self::new`]. With `fleet`, the node founds or joins a fleet.
@@ -91,7 +126,7 @@ impl ClusterService {
         manager: LayoutManager,
         options: BootstrapOptions,
         fleet: Option<&FleetMemory>,
-        bootstrap_delay: Duration,
+        Precautions { cluster_exists, bootstrap_delay, replaces }: Precautions,
     ) -> Self {
         peers.register(manager.clone(), reachability::serve);
         peers.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
@@ -100,6 +135,8 @@ impl ClusterService {
             joiner_space::free_space(&replica)
         });
         let inner = Inner {
+            replacement_guard: ReplacementGuard::new(NodeContext::of(&manager), replaces),
+            cluster_exists,
             env: env.clone(),
             peers,
             manager,
@@ -184,21 +221,27 @@ impl ClusterService {
         }
         let seeds = if is_fresh { self.seeds_for_round(None).await } else { self.current_seeds() };
         let terms = BootstrapParams { seeds, ..terms };
-        let fleet_time = inner.is_fleet.then(|| inner.env.clock.wall());
-        let release = self.wants_format_5().then(Release::current);
-        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, fleet_time, release);
+        let options = StartOptions {
+            fleet_time: inner.is_fleet.then(|| inner.env.clock.wall()),
+            lowest_release: self.wants_format_5().then(Release::current),
+            cluster_exists: inner.cluster_exists.is_some(),
+        };
+        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, options);
         self.with_state(|slot| *slot = Some(bootstrap));
         loop {
             step = match step {
                 BootstrapStep::Serve(chain) => {
                     let layout = chain.newest().clone();
-                    if let Err(error) = inner.manager.begin(chain).await {
+                    let begun = async {
+                        inner.replacement_guard.start(&chain, !is_fresh).await?;
+                        inner.manager.begin(chain).await
+                    };
+                    if let Err(error) = begun.await {
                         return self.refuse_to_serve(format!("the data directory cannot be read: {error}"));
                     }
                     let cluster = layout.cluster();
                     info!(%cluster, version = layout.version(), members = layout.members().len(), "this node is a member of the cluster");
                     inner.peers.update_hello(|hello| hello.cluster = Some(layout.handshake_id()));
-                    self.watch_for_accidental_bootstrap(layout.clone());
                     return Some(layout);
                 }
                 BootstrapStep::Found(chain) | BootstrapStep::Adopt(chain) => match inner.manager.flush(&chain).await {
@@ -229,12 +272,13 @@ impl ClusterService {
         env.clock.sleep(PROBE_INTERVAL).await;
     }
 
-    /// Returns the seeds of the next round. A sole seed creates a cluster without a probe, so it waits for survivors here.
+    /// Returns the seeds of the next round. A node that has no seed but itself creates a cluster without a probe, so it
+    /// waits for survivors here.
     async fn seeds_for_round(&self, discovery: Option<&Discovery<'_>>) -> Vec<String> {
-        let Inner { env, peers, survivors, is_fleet, options, .. } = &*self.inner;
+        let Inner { env, peers, survivors, is_fleet, options, cluster_exists, .. } = &*self.inner;
         loop {
             let seeds = self.founders(discovery);
-            if *is_fleet || seeds != [options.me.peer_address.as_str()] {
+            if *is_fleet || cluster_exists.is_some() || !seedless(&seeds, &options.me.peer_address) {
                 return seeds;
             }
             let delay = survivors.delay_reason(env.clock.now());
@@ -276,43 +320,6 @@ impl ClusterService {
         RequestBody::Probe(Probe { weight: me.weight, by_plan: is_stopping || !auto_join.get() })
     }
 
-    /// Starts a task that stops serving if this node bootstrapped alone while another cluster lists its address as a
-    /// member. A larger cluster only logs that, because the other may be a restored copy.
-    fn watch_for_accidental_bootstrap(&self, founded: Layout) {
-        let this = self.clone();
-        let mut foreign_nodes = self.inner.peers.watch_foreign_callers();
-        self.inner.env.tasks.spawn(async move {
-            let address = &this.inner.options.me.peer_address;
-            let mut has_logged = false;
-            loop {
-                let foreign_node = foreign_nodes.borrow_and_update().clone();
-                if let Some(ForeignNode { cluster, name, dialled: Some(_), .. }) = &foreign_node
-                    && !std::mem::replace(&mut has_logged, true)
-                {
-                    warn!(%cluster, name, "a node of another cluster lists this node's address as a member; if the \
-                        seeds have lost their data, they have created a second cluster");
-                }
-                let layout = this.inner.manager.newest().unwrap_or_else(|| founded.clone());
-                if let Some(ForeignNode { cluster, name, address: peer_address, dialled }) = foreign_node
-                    && bootstrapped_by_mistake(&layout, address, cluster, dialled.as_deref())
-                {
-                    this.refuse_to_serve(format!(
-                        "this node bootstrapped a cluster of its own ({}), but {name} at {peer_address} lists \
-                         {address} as a member of cluster {cluster}; it was probably started without seeds. To \
-                         rejoin, stop it, move its data directory away and start it with an empty one and that \
-                         cluster's node.seeds. Data written here in the meantime exists nowhere else; to read \
-                         it, start the old directory with a different node.advertise",
-                        layout.cluster()
-                    ));
-                    return;
-                }
-                if foreign_nodes.changed().await.is_err() {
-                    return;
-                }
-            }
-        });
-    }
-
     fn refuse_to_serve(&self, reason: String) -> Option<Layout> {
         error!(why = reason, "this node refuses to serve requests");
         self.inner.manager.set_join_state(JoinState::Refused(reason));
@@ -335,19 +342,25 @@ impl ClusterService {
         let mut others: BTreeSet<String> = self.inner.contacts.iter().cloned().collect();
         others
             .extend(discovery.into_iter().flat_map(|discovery| discovery.vacant(&self.inner.seed_lookup.addresses())));
+        if self.inner.cluster_exists.is_some() && !self.inner.is_fleet {
+            others.extend(self.inner.peers.handshakes().member_addresses());
+        }
+
         let mut probes = FuturesUnordered::new();
         for seed in seeds.iter().chain(others.iter().filter(|other| !seeds.contains(other))) {
             let address = self.inner.seeds.lock().configured(seed);
             probes.push(async move { (seed, self.probe(&address, discovery).await, address) });
         }
         let mut members = Vec::new();
-        let Inner { env, peers, survivors, is_fleet, options, .. } = &*self.inner;
+        let Inner { env, peers, survivors, is_fleet, options, cluster_exists, .. } = &*self.inner;
         // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
         let position = self.inner.seeds.lock().advertised().iter().position(|seed| *seed == options.me.peer_address);
-        let checks_survivors = !is_fleet && position.is_some();
-        let delay = survivors.delay_reason(env.clock.now()).filter(|_| !is_fleet && position == Some(0));
+        let checks_survivors = !is_fleet && cluster_exists.is_none() && position.is_some();
+        let delay =
+            if checks_survivors && position == Some(0) { survivors.delay_reason(env.clock.now()) } else { None };
         let is_too_early = delay.is_some();
-        let mut next = BootstrapStep::Wait { why: delay.unwrap_or_else(|| "waiting for the seeds to answer".into()) };
+        let unanswered = if seeds.is_empty() { "it has no other seed" } else { "waiting for the seeds to answer" };
+        let mut next = BootstrapStep::Wait { why: delay.unwrap_or_else(|| unanswered.into()) };
         while let Some((seed, mut result, address)) = probes.next().await {
             if is_too_early && matches!(result, ProbeResult::Fresh { .. }) {
                 continue;
@@ -372,6 +385,12 @@ impl ClusterService {
         {
             return BootstrapStep::Wait { why };
         }
+        if members.is_empty()
+            && let (Some(evidence), BootstrapStep::Wait { why }) = (cluster_exists, &next)
+        {
+            return BootstrapStep::Wait { why: evidence.explain_wait(why) };
+        }
+
         // Always query the same member, so that the reported reason is stable.
         let Some(member) = members.iter().min() else { return next };
         let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
@@ -455,6 +474,8 @@ impl ClusterService {
         let weight = self.inner.options.me.weight;
         let answer = match self.inner.manager.snapshot() {
             Some(snapshot) if snapshot.is_guest() => None,
+            // A node that has been reset must find the older cluster instead.
+            _ if self.inner.peers.handshakes().older_cluster.get().is_some() => None,
             // The history may have grown since bootstrap.
             Some(snapshot) => Some(ProbeAnswer::Ring((*snapshot.chain).clone())),
             None if self.inner.survivors.forbid_bootstrap() => None,

@@ -18,6 +18,7 @@ use tracing::{debug, error, info, warn};
 
 use super::checkpoints::{Checkpoint, checkpoint_key, load_checkpoints};
 use super::confirmations::ConfirmationState;
+use super::enrolment::Enrolment;
 use super::fences::{FenceTable, WriteFences};
 use super::in_flight::InFlightOps;
 use super::layout_snapshot::LayoutSnapshot;
@@ -176,7 +177,11 @@ impl LayoutManager {
     pub async fn flush(&self, chain: &Chain) -> Result<(), ReplicaError> {
         let replica = &self.inner.replica;
         let since = replica.set_first_layout(chain.newest().version());
-        replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode()), since]).await
+        let mut entries = vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode()), since];
+        let enrolment = Enrolment::new(chain, self.inner.me, self.inner.env.clock.wall());
+        entries.extend(enrolment.as_ref().map(Enrolment::to_entry));
+
+        replica.persist_meta(entries).await
     }
 
     /// Activates a flushed layout history, loading the stored tracker, `sync_ack` fence and transfer checkpoints.
@@ -539,7 +544,8 @@ impl LayoutManager {
         self.refuse_to_serve(format!(
             "this node's data directory is outdated: its newest layout is {newest}, and the cluster has dropped \
              all layouts before {live_from}. Stop the node, move the directory away and start it with an empty \
-             one; it then rejoins under the same name and gets its data from the other replicas"
+             one and node.membership.cluster_exists=true; it then rejoins under the same name and gets its data \
+             from the other replicas"
         ));
     }
 
@@ -549,7 +555,10 @@ impl LayoutManager {
             // The node has left, or warns of the reason when it rejoins.
             return self.set_join_state(JoinState::Refused(reason));
         }
-        self.refuse_to_serve(format!("{reason}; stop it. To rejoin as a new node, start it with an empty directory"));
+        self.refuse_to_serve(format!(
+            "{reason}; stop it. To rejoin as a new node, start it with an empty directory and \
+             node.membership.cluster_exists=true"
+        ));
     }
 
     fn refuse_to_serve(&self, reason: String) {

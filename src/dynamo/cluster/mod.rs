@@ -6,6 +6,7 @@
 //! - [`ClusterService`] bootstraps or joins a cluster; [`JoinState`] explains why a node is not serving.
 //! - [`LayoutManager`] runs Paxos on the next layout and publishes a [`LayoutSnapshot`].
 //! - [`AutoLayout`] proposes the changes that need no operator.
+//! - `ReplacementGuard` stops a cluster that has taken the place of an older one.
 //! - `Fleet` removes the crashed members of an in-memory fleet, and closes its stores after a loss.
 //! - [`InFlightOps`] tracks writes, so that a layout is acked only when none uses an older one.
 //! - [`Gossiper`] spreads node metadata, and [`BucketSettingsManager`] the bucket settings that need no consensus.
@@ -20,6 +21,7 @@ mod compat;
 mod confirmations;
 mod consensus;
 mod context;
+mod enrolment;
 mod fences;
 mod fleet;
 mod gossiper;
@@ -33,6 +35,7 @@ mod member_watch;
 mod node_metadata;
 mod reachability;
 mod releases;
+mod replacement;
 mod restored;
 mod seed_lookup;
 mod seeds;
@@ -41,6 +44,7 @@ mod transfer_activity;
 
 pub use auto_layout::AutoLayout;
 pub use bootstrap::{BootstrapOptions, ClusterService};
+pub(crate) use bootstrap::{ClusterEvidence, Precautions};
 pub(crate) use buckets::ExtraSettings;
 pub use buckets::{BucketSettingsManager, SettingsUpdateError};
 pub use checkpoints::resume_key;

@@ -3,6 +3,8 @@
 //! Those members keep connecting to the seeds' addresses. A seed that has met one does not help to create a cluster until
 //! that member has lost its data too. A member that is silent or stopped may return. The first seed can delay the
 //! bootstrap, so that the members have time to connect.
+//!
+//! This depends on timing, so it only protects nodes that have not been told that their cluster exists.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,8 +46,8 @@ impl Survivors {
             if !is_wiped {
                 return Some(format!(
                     "no seed has answered as a member, but the node at {address} belongs to an existing cluster. To \
-                     rejoin that cluster, add its address to node.seeds. To create a new one, stop that node and \
-                     restart the seeds"
+                     rejoin that cluster, add its address to node.seeds, or set node.membership.cluster_exists. To \
+                     create a new one, stop that node and restart the seeds"
                 ));
             }
             peers.handshakes().forget_member(&address);

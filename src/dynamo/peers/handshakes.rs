@@ -1,10 +1,17 @@
-//! Evidence from handshakes that a starting node needs before it creates a cluster or reports readiness.
+//! Evidence from handshakes: whether a cluster exists, whether this one has replaced another, and whether this node can
+//! authenticate.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
-use crate::platform::transport::{CallError, Hello};
-use crate::protocol::types::StoreId;
+use tokio::sync::watch;
+
+use super::rejection::REJECTION_LIFETIME;
+use crate::platform::transport::messages::replacement::OlderCluster;
+use crate::platform::transport::{CallError, ForeignNode, Hello};
+use crate::protocol::ring::replacement::Claim;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// Limit of the recorded addresses of members.
 const MAX_ADDRESSES: usize = 1024;
@@ -13,7 +20,13 @@ const MAX_ADDRESSES: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Handshakes {
     members: Mutex<BTreeMap<String, StoreId>>,
-    authentication_failure: Mutex<Option<CallError>>,
+    authentication_failure: Mutex<Option<(CallError, Mono)>>,
+    /// The most recent caller from another cluster that lists this node's address as a member.
+    claimant: watch::Sender<Option<(ForeignNode, Claim)>>,
+    /// The time since which this store has been a member, which it reports to the members that it calls.
+    pub(crate) member_since: OnceLock<Wall>,
+    /// Set once this node knows that its cluster has replaced another.
+    pub(crate) older_cluster: OnceLock<OlderCluster>,
 }
 
 impl Handshakes {
@@ -22,6 +35,11 @@ impl Handshakes {
         if me.cluster.is_none() && peer.cluster.is_some() && members.len() < MAX_ADDRESSES {
             members.insert(peer.peer_address.clone(), peer.store);
         }
+    }
+
+    /// Returns the addresses of the cluster members that this node has met while it was empty.
+    pub(crate) fn member_addresses(&self) -> Vec<String> {
+        self.members.lock().keys().cloned().collect()
     }
 
     /// Returns the address and store of a cluster member that this node has met while it was empty, other than a seed.
@@ -34,14 +52,26 @@ impl Handshakes {
         self.members.lock().remove(address);
     }
 
-    pub(super) fn record_failure(&self, error: &CallError) {
+    pub(super) fn record_foreign_member(&self, caller: &ForeignNode, member_since: Option<Wall>) {
+        let Some(address) = caller.dialled.clone() else { return };
+        let claim = Claim { cluster: caller.cluster, address, member_since };
+        self.claimant.send_replace(Some((caller.clone(), claim)));
+    }
+
+    /// Subscribes to the claims of other clusters to this node's address. A caller repeats its claim with each heartbeat.
+    pub(crate) fn watch_claims(&self) -> watch::Receiver<Option<(ForeignNode, Claim)>> {
+        self.claimant.subscribe()
+    }
+
+    pub(super) fn record_failure(&self, error: &CallError, now: Mono) {
         if error.failed_authentication() {
-            *self.authentication_failure.lock() = Some(error.clone());
+            *self.authentication_failure.lock() = Some((error.clone(), now));
         }
     }
 
-    /// Returns the last error of a heartbeat that failed because of the cluster secret or TLS.
-    pub(crate) fn authentication_failure(&self) -> Option<CallError> {
-        self.authentication_failure.lock().clone()
+    /// Returns the error of a recent heartbeat that failed because of the cluster secret or TLS.
+    pub(crate) fn authentication_failure(&self, now: Mono) -> Option<CallError> {
+        let (error, time) = self.authentication_failure.lock().clone()?;
+        if now.since(time) < REJECTION_LIFETIME { Some(error) } else { None }
     }
 }

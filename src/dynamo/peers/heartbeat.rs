@@ -77,7 +77,7 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
                 Err(CallError::Busy(_)) => every = BUSY_RETRY_DELAY,
                 Err(error) => {
                     peers.inner.metrics.peers.heartbeat_misses.inc();
-                    peers.inner.handshakes.record_failure(&error);
+                    peers.inner.handshakes.record_failure(&error, now);
                     explain_unreached(&peers, store, &error.to_string());
                     peers.inner.clocks.lock().forget(store);
                     // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.

@@ -24,6 +24,7 @@ mod identity_check;
 mod layout_lag;
 mod observed_stores;
 mod recognition;
+mod rejection;
 mod relocation;
 mod silence;
 pub mod trace;
@@ -51,12 +52,13 @@ use crate::protocol::pacing::LatencyWindow;
 use crate::protocol::ring::{Chain, Member};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, StoreId, TraceId};
+use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
 
 pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;
 pub use observed_stores::{ObservedStores, StoreObservation};
+pub(crate) use rejection::Rejections;
 pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
 pub(crate) use silence::{SILENT_AFTER, Silence};
 
@@ -770,7 +772,7 @@ impl Handler for Peers {
             && known.boot != peer.boot
             && self.inner.seen.responded_recently(peer.store, known.boot, self.inner.env.clock.now())
         {
-            return Err(format!("another process is already running with store id {} of {}", peer.store, member.name));
+            return Err(format!("{} with store id {} of {}", rejection::ALREADY_RUNNING, peer.store, member.name));
         }
         Ok(())
     }
@@ -782,6 +784,15 @@ impl Handler for Peers {
 
     fn overhear(&self, foreign_node: &ForeignNode) {
         self.inner.foreign_caller.send_replace(Some(foreign_node.clone()));
+    }
+
+    fn member_since(&self) -> Option<Wall> {
+        self.inner.handshakes.member_since.get().copied()
+    }
+
+    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
+        self.overhear(foreign_node);
+        self.inner.handshakes.record_foreign_member(foreign_node, member_since);
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
@@ -914,6 +925,14 @@ impl Peers {
 
     /// Replies with the last recorded run of the caller's store. If `remember` is set, also records its current run.
     async fn handle_identity_check(&self, from: &Hello, remember: bool) -> Reply {
+        // A member that has missed the stop of its cluster must learn of it before it counts this node (I-ONE).
+        if remember
+            && let Some(older) = self.inner.handshakes.older_cluster.get()
+            && let Err(ExtensionError::Call(error)) = self.send(from.store, older, IDENTITY_CHECK_TIMEOUT).await
+        {
+            return Reply::refused(RefusalCode::Overloaded, format!("cannot reach the caller: {error}"));
+        }
+
         let before = self.last_run_of(from.store);
         let noted = remember && self.inner.seen.record_run(&self.inner.replica, from).await.is_ok();
         let now = self.inner.seen.get(from.store).unwrap_or_default();

@@ -16,7 +16,7 @@ use crate::kv::date;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::stranded;
 use crate::node::state::{LACKS_LAYOUT, NodeState};
-use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
+use crate::protocol::ring::bootstrap::single_node_warning;
 use crate::protocol::ring::risk::unavailable_partitions;
 use crate::protocol::ring::{BucketSettings, Layout, Member, Release};
 use crate::protocol::types::{Bucket, StoreId};
@@ -363,7 +363,8 @@ impl HealthCheck<'_> {
         if let Some(scrub) = scrub_view(self.node).filter(|scrub| scrub.gaps > 0 && damage.is_none()) {
             let text = format!(
                 "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
-                 owners, but the disk is damaged; restart this node on an empty disk to rebuild it",
+                 owners, but the disk is damaged; to rebuild this node, restart it on an empty disk with \
+                 node.membership.cluster_exists=true",
                 scrub.gaps
             );
             list.add_with_command("disk_damaged", text, "quorate workers -o json");
@@ -522,9 +523,8 @@ impl HealthCheck<'_> {
     fn check_cluster(&self, layout: &Layout, list: &mut Warnings) {
         let config = &self.node.config;
         let seeds = &config.node.seeds;
-        let address = &config.node.peer_address;
         let me = layout.member_by_store(self.node.replica.identity().store()).map(|index| layout.member(index));
-        if let Some(me) = me.filter(|_| layout.members().len() > 1 && seedless(seeds, address)) {
+        if let Some(me) = me.filter(|_| layout.members().len() > 1 && self.node.may_bootstrap_alone()) {
             list.add("no_seeds", no_seeds_message(me));
         }
         list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));
@@ -570,7 +570,7 @@ impl HealthCheck<'_> {
             let text = format!(
                 "seed {seed} belongs to another cluster, which shares no data with this node. If the seed is wrong, \
                  correct node.seeds. Otherwise choose the cluster to keep, export any data that you need from the \
-                 other, and restart its nodes with empty data directories"
+                 other, and restart its nodes with empty data directories and node.membership.cluster_exists=true"
             );
             list.add("foreign_seed", text);
         }
@@ -618,8 +618,8 @@ fn undrain_command(name: &str) -> String {
 
 fn no_seeds_message(member: &Member) -> String {
     format!(
-        "{} has no other node among its seeds and would create a separate cluster if its data directory were \
-         emptied; set node.seeds and restart it",
+        "{} has no other node among its seeds and may create a separate cluster if it gets a new disk; set \
+         node.seeds or node.membership.cluster_exists, and restart it",
         member.name
     )
 }

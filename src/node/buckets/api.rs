@@ -135,6 +135,10 @@ impl BucketAdmin for Node {
         cursor: Option<ListCursor>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<PageDocument, Error>> {
+        if self.services().state.peers.handshakes().older_cluster.get().is_some() {
+            return Box::pin(super::second_cluster::list(self, bucket, cursor, timeout));
+        }
+
         self.with_services(move |services| Box::pin(stranded::list(&services.state, bucket, cursor, timeout)))
     }
 

@@ -15,5 +15,6 @@ pub(super) mod locks;
 pub(super) mod names;
 mod purge;
 pub(super) mod releases;
+pub(super) mod second_cluster;
 pub(super) mod stranded;
 pub(super) mod survey;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::fleet;
+use super::membership_file::MEMBERSHIP_FILE;
 use super::rejoin::{self, Host};
 use super::startup::{self, NodeParts};
 use crate::dynamo::cluster::FleetMemory;
@@ -186,6 +187,14 @@ impl Builder {
     #[must_use]
     pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.config.node.seeds = seeds.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Makes the node join an existing cluster, and never create one, even if it is empty. Call it after
+    /// [`Builder::options`]. [`NodeOptions::membership_file`] has the same effect from the node's second start on.
+    #[must_use]
+    pub fn cluster_exists(mut self, exists: bool) -> Self {
+        self.options.cluster_exists = exists;
         self
     }
 
@@ -415,6 +424,10 @@ impl Builder {
             let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
             self.config.node.machine_boot = boot.trim().to_owned();
         }
+        if let Some(data_dir) = &self.data_dir {
+            self.options.membership_file.get_or_insert_with(|| data_dir.join(MEMBERSHIP_FILE));
+        }
+
         let mut env = self.env.unwrap_or_else(Env::real);
         let clock = Arc::new(SkewedClock::new(Arc::clone(&env.clock)));
         if self.host.is_some() {

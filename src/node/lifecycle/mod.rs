@@ -12,6 +12,7 @@ pub(super) mod leave;
 #[cfg(feature = "http")]
 pub(super) mod listeners;
 mod margin;
+pub(super) mod membership_file;
 pub(super) mod options;
 pub(super) mod readiness;
 pub(super) mod reconfigure;

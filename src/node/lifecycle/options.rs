@@ -1,11 +1,13 @@
 //! Settings of a node's optional features.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::features::cache::CacheOptions;
 use crate::node::{ChangeLogOptions, ConfigError, FleetOptions, ResourceOptions};
 use crate::platform::security::{AccessOptions, TlsOptions};
 use crate::protocol::pacing::SampleRate;
+use crate::protocol::types::ClusterId;
 
 /// Settings of a node's optional features, passed to [`Builder::options`](crate::Builder::options).
 ///
@@ -30,10 +32,19 @@ pub struct NodeOptions {
     /// The format version that an upgraded cluster starts once every member can read it (`cluster.min_format_version`).
     /// That rules out a downgrade. The only value is 5, which compresses most data with zstd.
     pub min_format_version: Option<u16>,
-    /// Time after its start before which the first seed creates no cluster. If all seeds have lost their data,
+    /// Time after its start before which the first seed, or a node without seeds, creates no cluster. If all seeds have lost their data,
     /// this lets a surviving member connect and prevent a second cluster. The default is zero, `quorate server` uses two
     /// seconds, and a fleet ignores it.
     pub bootstrap_delay: Duration,
+    /// Whether the node must join an existing cluster, and never create one (`node.membership.cluster_exists`).
+    pub cluster_exists: bool,
+    /// The file that the node keeps while its cluster has other members (`node.membership.file`). If it exists, an empty
+    /// node behaves as with [`Self::cluster_exists`], so put it on another disk than the data. The default is `membership`
+    /// in the data directory. A fleet ignores it.
+    pub membership_file: Option<PathBuf>,
+    /// An older cluster that this one is meant to replace (`node.membership.replaces`). Without this, the cluster stops
+    /// serving when a member of that one reaches it.
+    pub replaces_cluster: Option<ClusterId>,
     /// Address and databases of the Redis listener.
     #[cfg(feature = "redis")]
     pub redis: crate::node::RedisOptions,

@@ -338,7 +338,7 @@ impl ReadinessMonitor {
             missing.push(member);
         }
         let is_isolated = !missing.is_empty() && !peers.has_reached_cluster();
-        if is_isolated && let Some(error) = peers.handshakes().authentication_failure() {
+        if is_isolated && let Some(error) = peers.handshakes().authentication_failure(now) {
             return Err(Obstacle::Unauthenticated(error));
         }
         if is_isolated && now.since(serving_since) < ISOLATION_GRACE { Err(Obstacle::Isolated) } else { Ok(missing) }

@@ -6,19 +6,19 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use tracing::{error, info};
 
-use super::guest;
 use super::housekeeping::{self, HOUSEKEEPING_INTERVAL};
 use super::readiness::ReadinessMonitor;
 use super::reconfigure::Reloader;
 use super::rejoin::Host;
 use super::relocation::announce_address;
 use super::workers::{Workers, configure_workers};
+use super::{guest, membership_file};
 use crate::dynamo::cluster::{
     BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
-    NodeContext, stored_chain,
+    NodeContext, Precautions, stored_chain,
 };
 use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, predecessors};
-use crate::dynamo::peers::{Peers, Services};
+use crate::dynamo::peers::{Peers, Rejections, Services};
 use crate::dynamo::repair::{self, WorkerRegistry};
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
 use crate::dynamo::service::DataService;
@@ -116,6 +116,7 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
     state.env.tasks.spawn(join_and_serve(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::run(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::monitor_disk(Arc::clone(&state)));
+    membership_file::start(&state);
     Ok(Node { inner: CurrentServices::Fixed(services) })
 }
 
@@ -158,14 +159,13 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let auto_join = Setting::from(node.auto_join);
     let options = bootstrap_options(&config, &identity, auto_join.clone());
     let memory = is_fleet.then_some(&fleet_memory);
-    let cluster_service = ClusterService::with_fleet(
-        &env,
-        peers.clone(),
-        layout_manager.clone(),
-        options,
-        memory,
-        node_options.bootstrap_delay,
-    );
+    let precautions = Precautions {
+        cluster_exists: membership_file::find_evidence(&node_options),
+        bootstrap_delay: node_options.bootstrap_delay,
+        replaces: node_options.replaces_cluster,
+    };
+    let cluster_service =
+        ClusterService::with_fleet(&env, peers.clone(), layout_manager.clone(), options, memory, precautions);
     let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
     let gossiper = Gossiper::new(
@@ -260,12 +260,12 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     if !announce_address(node).await {
         return;
     }
-    let mut refused = None;
+    let mut rejections = Rejections::new(node.env.clock.now());
     loop {
-        match node.peers.check_identity(&others, refused.clone()).await {
+        match node.peers.check_identity(&others, rejections.reason_without_answers(node.env.clock.now())).await {
             Ok(None) => break,
             Ok(Some(reason)) => {
-                refused = Some(reason.clone());
+                rejections.record(&reason, node.env.clock.now());
                 // The conflict may be with this node's previous process, which its peers have not yet marked down.
                 node.replica.identity().block_writes(WriteBlockReason::Impostor);
                 node.layout_manager.set_join_state(JoinState::Waiting(format!("a member rejects this node: {reason}")));
@@ -294,6 +294,11 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     // The limits must apply to the first request.
     node.usage.maintain();
     node.layout_manager.set_join_state(JoinState::Serving);
+    if node.peers.handshakes().older_cluster.get().is_some() {
+        // An export needs the buckets' settings.
+        return confirmation::run(node).await;
+    }
+
     info!(name = node.config.node.name, "serving");
     futures_util::future::join(services.readiness.run(), confirmation::run(node)).await;
 }

@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use crate::dynamo::cluster::{self, RestoreStoreError};
 use crate::node::lifecycle::builder::open_storage;
+use crate::node::lifecycle::membership_file::MEMBERSHIP_FILE;
 use crate::platform::storage::StorageError;
 use crate::platform::storage::directories::{NOTE, STORE, restore_copy, verify};
 use crate::protocol::ring::restored::{AddressOverrides, restored};
@@ -26,7 +27,7 @@ pub use crate::node::compat::restore_aliases::*;
 /// Subdirectory in which the store is assembled during a restore.
 const STAGING_DIR: &str = "restoring";
 /// Entries that a data directory may contain and still count as empty.
-const IGNORED_ENTRIES: [&str; 3] = [STAGING_DIR, "snapshots", "lost+found"];
+const IGNORED_ENTRIES: [&str; 4] = [STAGING_DIR, MEMBERSHIP_FILE, "snapshots", "lost+found"];
 /// Block cache size in bytes, sufficient for one pass over the store.
 const BLOCK_CACHE: usize = 8 << 20;
 

@@ -49,6 +49,10 @@ keys! {
 
     /// The layout history.
     LAYOUT_CHAIN = b"layout/chain";
+    /// The time at which this store became a member, and its address if it is a founder.
+    ENROLMENT = b"layout/enrolment";
+    /// The older cluster that this one has replaced. Empty once an operator has accepted that.
+    OLDER_CLUSTER = b"layout/older-cluster";
     /// This node's progress through layout changes.
     TRACKER = b"layout/tracker";
     /// The fence on this node's `sync_ack` step.

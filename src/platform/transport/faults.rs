@@ -22,8 +22,8 @@ use super::handshake::Secrets;
 use super::messages::{RefusalCode, Reply, Request};
 use super::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
 use crate::platform::env::{BoxFuture, Env};
-use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{StoreId, Wall};
 
 pub use crate::platform::transport::compat::faults_aliases::*;
 
@@ -305,6 +305,14 @@ impl Handler for Inbound {
 
     fn overhear(&self, foreign_node: &ForeignNode) {
         self.handler.overhear(foreign_node);
+    }
+
+    fn member_since(&self) -> Option<Wall> {
+        self.handler.member_since()
+    }
+
+    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
+        self.handler.overhear_member(foreign_node, member_since);
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {

@@ -15,7 +15,7 @@
 //! The dialler proves first, so merely connecting yields nothing for offline guessing. The handshake authenticates
 //! connection setup and encrypts nothing; only TLS protects against an on-path attacker.
 //!
-//! Cluster IDs are compared after the proof. A node that bootstrapped its own cluster by mistake stops when a
+//! Cluster IDs are compared after the proof. A cluster that was bootstrapped by mistake stops when a
 //! [`ForeignNode`] calls it, and an unauthenticated caller must not be able to trigger that.
 //!
 //! **Rotation.** The first secret signs and all secrets verify. Add the new secret second on every node, then swap the
@@ -34,7 +34,7 @@ use thiserror::Error;
 use super::frame::{FrameKind, UNAUTHENTICATED_CAP};
 use super::{ForeignNode, Hello};
 use crate::protocol::types::secret::{FORMS, accepted_forms};
-use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId};
+use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
 
 pub use crate::platform::transport::compat::handshake_aliases::*;
 
@@ -197,6 +197,7 @@ pub struct Handshake {
     extras: HelloExtras,
     theirs: Option<PeerHello>,
     peer_max_message: usize,
+    peer_member_since: Option<Wall>,
 }
 
 /// The parts of a hello that describe the connection instead of the node.
@@ -206,6 +207,8 @@ struct HelloExtras {
     dialled: Option<String>,
     /// The size of the largest message that the sender accepts.
     max_message: Option<usize>,
+    /// The time since which the sender has been a member of its cluster.
+    member_since: Option<Wall>,
 }
 
 #[derive(Debug)]
@@ -222,8 +225,18 @@ impl Handshake {
     pub fn new(role: Role, me: Arc<Hello>, secrets: Arc<Secrets>, nonce: Nonce) -> Result<Self, HandshakeError> {
         let mine = encode_hello(&me, &nonce);
         let extras = HelloExtras::default();
-        Self { role, me, secrets, nonce, mine, extras, theirs: None, peer_max_message: UNSTATED_MAX_MESSAGE }
-            .check_hello_size()
+        Self {
+            role,
+            me,
+            secrets,
+            nonce,
+            mine,
+            extras,
+            theirs: None,
+            peer_max_message: UNSTATED_MAX_MESSAGE,
+            peer_member_since: None,
+        }
+        .check_hello_size()
     }
 
     /// Records in the hello that this node's layout lists a member at `dialled`, the address being called.
@@ -231,6 +244,18 @@ impl Handshake {
         self.extras.dialled = Some(dialled.to_owned());
         self.mine = encode(&self.me, &self.nonce, &self.extras);
         self.check_hello_size()
+    }
+
+    /// Records in the hello since when this node has been a member.
+    pub(crate) fn with_member_since(mut self, time: Option<Wall>) -> Result<Self, HandshakeError> {
+        self.extras.member_since = time;
+        self.mine = encode(&self.me, &self.nonce, &self.extras);
+        self.check_hello_size()
+    }
+
+    /// Returns the time since which the peer has been a member of its cluster, if its hello states one.
+    pub(crate) const fn peer_member_since(&self) -> Option<Wall> {
+        self.peer_member_since
     }
 
     /// Records in the hello that this node accepts messages of up to `max_message` bytes.
@@ -264,7 +289,8 @@ impl Handshake {
                 Err(HandshakeError::refused_by_peer(body, elsewhere))
             }
             (Some(FrameKind::Hello), None) => {
-                let (hello, _, HelloExtras { dialled, max_message }) = decode(body)?;
+                let (hello, _, HelloExtras { dialled, max_message, member_since }) = decode(body)?;
+                self.peer_member_since = member_since;
                 self.peer_max_message = max_message.unwrap_or(UNSTATED_MAX_MESSAGE);
                 let protocol = self.validate_peer(&hello)?;
                 self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), dialled, protocol });
@@ -399,6 +425,8 @@ struct WireHello {
     defaults: String,
     #[prost(uint64, optional, tag = "18")]
     max_message: Option<u64>,
+    #[prost(uint64, optional, tag = "19")]
+    member_since_ms: Option<u64>,
 }
 
 /// Encodes the body of a [`FrameKind::Hello`] frame.
@@ -427,6 +455,7 @@ fn encode(hello: &Hello, nonce: &Nonce, extras: &HelloExtras) -> Bytes {
         dialled: extras.dialled.clone(),
         defaults: hello.defaults.clone(),
         max_message: extras.max_message.map(|bytes| bytes as u64),
+        member_since_ms: extras.member_since.map(|time| time.0),
     };
     let mut out = MAGIC.to_vec();
     wire.encode(&mut out).expect("encoding into a Vec cannot fail");
@@ -467,7 +496,7 @@ fn decode(body: &Bytes) -> Result<(Hello, Nonce, HelloExtras), HandshakeError> {
     };
     let nonce = wire.nonce[..].try_into().map_err(|_| Malformed("the nonce"))?;
     let max_message = wire.max_message.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    Ok((hello, nonce, HelloExtras { dialled: wire.dialled, max_message }))
+    Ok((hello, nonce, HelloExtras { dialled: wire.dialled, max_message, member_since: wire.member_since_ms.map(Wall) }))
 }
 
 #[cfg(test)]

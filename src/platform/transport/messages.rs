@@ -26,6 +26,7 @@ pub(crate) mod observations;
 pub(crate) mod predecessors;
 pub(crate) mod probes;
 pub(crate) mod relay;
+pub(crate) mod replacement;
 pub(crate) mod retried_write;
 pub mod snapshot;
 mod unseen;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 use crate::platform::env::BoxFuture;
-use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId};
+use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
 
 mod compat;
 pub mod counters;
@@ -166,6 +166,19 @@ pub trait Handler: Send + Sync + 'static {
     /// Reports that a node of another cluster connected and was refused.
     fn overhear(&self, foreign_node: &ForeignNode) {
         let _ = foreign_node;
+    }
+
+    /// Returns the time since which this node has been a member, if known. The handshake reports it with [`Self::lists`].
+    #[doc(hidden)]
+    fn member_since(&self) -> Option<Wall> {
+        None
+    }
+
+    /// Like [`Self::overhear`], with the caller's [`Self::member_since`].
+    #[doc(hidden)]
+    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
+        let _ = member_since;
+        self.overhear(foreign_node);
     }
 
     /// Handles one request, concurrently with others on the same connection.

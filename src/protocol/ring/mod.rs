@@ -40,13 +40,13 @@ pub(crate) use settings::feed::{FeedId, drops_majority};
 pub(crate) use settings::indexes::Index;
 pub(crate) use settings::kind::BucketKind;
 
-#[cfg(feature = "unstable")]
-pub use changes::confirmation;
-#[cfg(not(feature = "unstable"))]
-pub(crate) use changes::confirmation;
 #[cfg(feature = "sim")]
 pub(crate) use changes::hold;
 pub use changes::{auto, bootstrap, change, live, operations, restored, risk, sync, trackers, validation};
+#[cfg(feature = "unstable")]
+pub use changes::{confirmation, replacement};
+#[cfg(not(feature = "unstable"))]
+pub(crate) use changes::{confirmation, replacement};
 pub(crate) use changes::{fleet, holders, movers};
 pub use planning::{planner, report};
 pub use settings::buckets;

@@ -62,7 +62,10 @@ async fn run_handshake(
         .and_then(|handshake| handshake.accepting(inner.config.max_message))
         .map_err(rejected)?;
     if let Some(address) = dialled.filter(|address| identity.handler.lists(address)) {
-        handshake = handshake.to_member(address).map_err(rejected)?;
+        handshake = handshake
+            .to_member(address)
+            .and_then(|handshake| handshake.with_member_since(identity.handler.member_since()))
+            .map_err(rejected)?;
     }
     if role == Role::Dialler {
         send(&mut stream, FrameKind::Hello, &handshake.hello()).await?;
@@ -83,7 +86,7 @@ async fn run_handshake(
             Err(HandshakeError::RefusedElsewhere(text)) => return Err(CallError::OtherCluster(text)),
             Err(error @ HandshakeError::Refused(_)) => return Err(rejected(error)),
             Err(HandshakeError::OtherCluster { mine, stranger }) => {
-                identity.handler.overhear(&stranger);
+                identity.handler.overhear_member(&stranger, handshake.peer_member_since());
                 let error = HandshakeError::OtherCluster { mine, stranger };
                 return Err(refuse(&mut stream, &error.to_string()).await);
             }

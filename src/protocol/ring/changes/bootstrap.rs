@@ -2,12 +2,13 @@
 //!
 //! Accidentally creating two clusters loses data, so the rules are strict:
 //!
-//! - A node without seeds creates a single-node cluster immediately.
+//! - A node without seeds creates a single-node cluster without a probe.
 //! - Otherwise only the first seed creates the cluster, from the first `bootstrap_expect` seeds, and only if *every*
 //!   seed answers, is empty and has the same seed list. A fleet is created from all of them.
 //! - The other nodes wait. Once the cluster exists, one reply is enough to learn its layouts.
 //! - A layout is flushed before it is sent to any peer.
 //! - A node with data never creates a cluster.
+//! - Nor does a node that knows that its cluster exists, and it does not count as empty for the first seed (I-ONE).
 //!
 //! Replies count only in the probe round that requested them. A node starts a new round after telling the first seed
 //! that it is empty, because an earlier reply may carry the layout of a first seed that has since been wiped. Without
@@ -131,23 +132,33 @@ pub struct Bootstrap {
     fleet_time: Option<Wall>,
     /// The lowest release of this node and the empty seeds, if all have reported one.
     lowest_release: Option<Release>,
+    cluster_exists: bool,
+}
+
+/// The circumstances of a start that [`BootstrapParams`] does not describe.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StartOptions {
+    /// The current time, if a cluster that this node creates is a fleet.
+    pub(crate) fleet_time: Option<Wall>,
+    /// This node's release, if such a cluster has format version 5 unless a seed is too old.
+    pub(crate) lowest_release: Option<Release>,
+    /// Whether the node may only join.
+    pub(crate) cluster_exists: bool,
 }
 
 impl Bootstrap {
     /// Creates the state machine from the data directory's contents and returns the first step.
     #[must_use]
     pub fn start(me: Member, params: BootstrapParams, directory: DirectoryContents) -> (Self, BootstrapStep) {
-        Self::start_with(me, params, directory, None, None)
+        Self::start_with(me, params, directory, StartOptions::default())
     }
 
-    /// Like [`Bootstrap::start`]. With `fleet_time`, the current time, a cluster that this node creates is a fleet.
-    /// With this node's release as `lowest_release`, it has format version 5 unless a seed is too old.
+    /// Like [`Bootstrap::start`], with options.
     pub(crate) fn start_with(
         me: Member,
         params: BootstrapParams,
         directory: DirectoryContents,
-        fleet_time: Option<Wall>,
-        lowest_release: Option<Release>,
+        StartOptions { fleet_time, lowest_release, cluster_exists }: StartOptions,
     ) -> (Self, BootstrapStep) {
         let state = State::Fresh;
         let mut this = Self {
@@ -159,11 +170,13 @@ impl Bootstrap {
             probe_results: BTreeMap::new(),
             fleet_time,
             lowest_release,
+            cluster_exists,
         };
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
-                 away and start with an empty one; the node then rejoins as its own replacement",
+                 away and start with an empty one and node.membership.cluster_exists=true; the node then \
+                 rejoins as its own replacement",
             ),
             DirectoryContents::Ring(chain) if chain.newest().has_member(this.me.node, this.me.store) => {
                 this.state = State::Member;
@@ -176,7 +189,7 @@ impl Bootstrap {
             }
             DirectoryContents::Fresh => match this.config_error() {
                 Some(reason) => this.refuse(reason),
-                None if this.params.seeds.is_empty() => {
+                None if this.params.seeds.is_empty() && !cluster_exists => {
                     let me = this.me.clone();
                     this.create_cluster(vec![me])
                 }
@@ -229,7 +242,7 @@ impl Bootstrap {
         self.probe_results.clear();
         let others =
             self.params.seeds.iter().filter(|seed| **seed != self.me.peer_address).cloned().collect::<Vec<_>>();
-        if others.is_empty() {
+        if others.is_empty() && !self.cluster_exists {
             self.try_create_cluster()
         } else {
             BootstrapStep::Probe { round: self.round, seeds: others }
@@ -283,7 +296,7 @@ impl Bootstrap {
     pub fn on_probe(&mut self, caller: &str) -> ProbeAnswer {
         match (&self.state, &self.chain) {
             (State::Member, Some(chain)) => ProbeAnswer::Ring(chain.clone()),
-            (State::Fresh, _) => {
+            (State::Fresh, _) if !self.cluster_exists => {
                 if self.params.seeds.first().is_some_and(|first| first == caller) {
                     // The first seed may create the cluster based on this reply, so ignore probe results still in
                     // flight.
@@ -330,6 +343,9 @@ impl Bootstrap {
         if let Some(chain) = chain {
             return wait(self.non_member_reason(chain));
         }
+        if self.cluster_exists {
+            return wait(self.no_member_reason());
+        }
         let seeds = &self.params.seeds;
         if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
             let listed = seeds.join(", ");
@@ -347,7 +363,10 @@ impl Bootstrap {
                 }
                 ProbeResult::Silent(reason) => return wait(format!("waiting for seed {seed}: {reason}")),
                 ProbeResult::Busy => {
-                    return wait(format!("waiting for seed {seed}: it is neither empty nor a cluster member"));
+                    return wait(format!(
+                        "waiting for seed {seed}: it is neither empty nor a cluster member, or it knows that its \
+                         cluster exists; its status gives the reason"
+                    ));
                 }
                 ProbeResult::Fresh { .. } | ProbeResult::Ring(_) => {}
             }
@@ -369,6 +388,14 @@ impl Bootstrap {
         self.create_cluster(members)
     }
 
+    fn no_member_reason(&self) -> String {
+        let failure = self.probe_results.iter().find_map(|(seed, result)| match result {
+            ProbeResult::Silent(reason) => Some(format!("waiting for seed {seed}: {reason}")),
+            _ => None,
+        });
+        failure.unwrap_or_else(|| "no seed is a member".into())
+    }
+
     fn non_member_reason(&self, chain: &Chain) -> String {
         let layout = chain.newest();
         let name = &layout.spec().cluster_name;
@@ -378,7 +405,7 @@ impl Bootstrap {
         if chain.removed_stores().contains(&self.me.store) {
             return format!(
                 "this directory's store {} was removed from cluster {name} ({}) permanently, and its data is \
-                 stale. Empty the directory and restart to join as a new node",
+                 stale. Empty the directory and restart with node.membership.cluster_exists=true to join as a new node",
                 self.me.store,
                 layout.cluster()
             );
@@ -502,7 +529,12 @@ mod tests {
     fn first_layout_has_format_5_only_if_every_seed_can_read_it() {
         let new = Some(Release::TRAILERS);
         for (second, format) in [(new, 5), (Some(Release(0, 5)), 1), (None, 1)] {
-            let (mut node, _) = Bootstrap::start_with(member(1), terms(ALL), DirectoryContents::Fresh, None, new);
+            let (mut node, _) = Bootstrap::start_with(
+                member(1),
+                terms(ALL),
+                DirectoryContents::Fresh,
+                StartOptions { lowest_release: new, ..StartOptions::default() },
+            );
             node.on_seed_release(second);
             assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
             node.on_seed_release(new);

@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`bootstrap`], [`restored`] | create the first layout of a new or restored cluster |
+//! | `replacement` | whether a cluster has taken the place of an older one |
 //! | [`operations`], [`auto`] | turn an operator's request into a layout, or need no operator |
 //! | [`change`], [`risk`] | which layout may come next, and what it may lose |
 //! | [`trackers`] | each member's progress through a change |
@@ -31,6 +32,10 @@ pub mod live;
 pub(super) mod majority;
 pub(crate) mod movers;
 pub mod operations;
+#[cfg(feature = "unstable")]
+pub mod replacement;
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod replacement;
 pub mod restored;
 pub mod risk;
 pub mod sync;
