@@ -82,13 +82,16 @@ fn machine_memory(read: &impl Fn(&Path) -> Option<String>) -> Option<usize> {
 fn cgroup_limit(read: &impl Fn(&Path) -> Option<String>) -> Option<usize> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (mount, files): (_, &[_]) = match controllers {
+            // Above `memory.high`, the kernel stalls the process instead of killing it.
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            }
             _ => return None,
         };
-        let limit = |group| read(&Path::new(mount).join(group).join(file))?.trim().parse::<usize>().ok();
-        Path::new(group).ancestors().filter_map(limit).min()
+        let paths = Path::new(group).ancestors().flat_map(|group| files.iter().map(move |file| group.join(file)));
+        paths.filter_map(|path| read(&Path::new(mount).join(path))?.trim().parse::<usize>().ok()).min()
     };
     read(Path::new("/proc/self/cgroup"))?.lines().filter_map(limit_of).min()
 }
@@ -117,6 +120,17 @@ mod tests {
         assert_eq!(budget_mib(&[machine, v1, ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n")]), 256);
         assert_eq!(budget_mib(&[machine, v2, ("/sys/fs/cgroup/memory.max", "1000\n")]), 64);
         assert_eq!(budget_mib(&[("/proc/meminfo", "MemTotal: 268435456 kB\n")]), 4096);
+    }
+
+    #[test]
+    fn default_budget_follows_a_throttling_limit() {
+        let machine = ("/proc/meminfo", "MemTotal: 268435456 kB\n");
+        let v2 = ("/proc/self/cgroup", "0::/system.slice/quorate.service\n");
+        let max = ("/sys/fs/cgroup/system.slice/quorate.service/memory.max", "1073741824\n");
+        let high = ("/sys/fs/cgroup/system.slice/memory.high", "268435456\n");
+        assert_eq!(budget_mib(&[machine, v2, high]), 128);
+        assert_eq!(budget_mib(&[machine, v2, max, high]), 128);
+        assert_eq!(budget_mib(&[machine, v2, max, (high.0, "max\n")]), 512);
     }
 
     fn resolved(flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
