@@ -6,6 +6,7 @@ mod book;
 #[cfg(feature = "cli")]
 mod build_dist;
 mod build_memory;
+mod build_script;
 mod checks;
 mod determinism;
 mod layering;
