@@ -22,6 +22,7 @@ mod growth;
 mod hints;
 mod indexes;
 mod join;
+mod join_trickle;
 mod launch;
 mod linearizable;
 mod load;
@@ -93,7 +94,13 @@ enum Benchmark {
         options: Options,
     },
     /// Measure client throughput while a fourth node joins
-    Join(Options),
+    Join {
+        /// Instead, compare the time of a join beside a few reads with that of an idle one
+        #[arg(long)]
+        trickle: bool,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Measure the replay of hints under client load
     Hints(Options),
     /// Measure p99 and errors while one node has a slow disk or stutters, beside etcd
@@ -178,7 +185,7 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         | Benchmark::Growth { options, .. }
         | Benchmark::Batches { options, .. }
         | Benchmark::Tail { options, .. }
-        | Benchmark::Join(options)
+        | Benchmark::Join { options, .. }
         | Benchmark::Hints(options)
         | Benchmark::Linearizable(options)
         | Benchmark::Counters(options)
@@ -217,7 +224,8 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
         Benchmark::Release { baseline, part, .. } => release::run(options, baseline, part, &mut report).await?,
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
-        Benchmark::Join(_) => join::run(options, &report).await?,
+        Benchmark::Join { trickle: false, .. } => join::run(options, &report).await?,
+        Benchmark::Join { trickle: true, .. } => join_trickle::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,
         Benchmark::Sick { system, .. } => sick::run(options, system, &mut report).await?,
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,

@@ -19,7 +19,7 @@ use crate::protocol::types::sync::Mutex;
 pub(super) enum Priority {
     /// Work that restores replicas or must keep up with the clients' writes. Each task works a third of the time.
     High,
-    /// Work that copies much data. Each task works a sixth of the time, and less while commits are slow.
+    /// Work that copies much data. Each task works a sixth of the time, and at least a twentieth while commits are slow.
     Bulk,
     /// Work that can wait. All of it together gets a twentieth of the time, and less while commits are slow.
     Low,
@@ -30,7 +30,7 @@ impl Priority {
     fn rest_for(self, worked: Duration, slowdown: u32) -> Duration {
         match self {
             Self::High => worked.saturating_mul(2).min(Duration::from_millis(500)),
-            Self::Bulk => worked.saturating_mul(5 * slowdown).min(Duration::from_millis(500)),
+            Self::Bulk => worked.saturating_mul((5 * slowdown).min(19)).min(Duration::from_millis(500)),
             Self::Low => worked.saturating_mul(19 * slowdown).min(Duration::from_secs(2)),
         }
     }
@@ -158,7 +158,7 @@ mod tests {
             (Priority::High, 4, BUSY, 1200..=1360),
             (Priority::High, 1, SLOW, 300..=340),
             (Priority::Bulk, 1, BUSY, 160..=170),
-            (Priority::Bulk, 1, SLOW, 36..=41),
+            (Priority::Bulk, 1, SLOW, 49..=51),
             (Priority::Low, 1, SLOW, 10..=12),
         ] {
             let steps = steps_done(priority, workers, load).await;

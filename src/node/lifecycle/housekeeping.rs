@@ -7,27 +7,21 @@ use std::time::Duration;
 use crate::node::NodeServices;
 use crate::node::state::NodeState;
 use crate::protocol::membership::degradation::Cause;
+use crate::protocol::pacing::ClientDemand;
 
 /// Interval for refreshing heartbeat flags, layout progress and free disk space.
 pub(super) const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
-/// Client operations per housekeeping interval at which the node reports itself busy, so that background work yields.
-const BUSY_THRESHOLD: u64 = 8;
-/// Time for which the busy flag stays set, to prevent flapping.
-const BUSY_FOR: Duration = Duration::from_secs(5);
 
 /// Periodically updates the heartbeat flags, layout progress and usage.
 pub(super) async fn run(services: Arc<NodeServices>) {
     let node = &services.state;
     let mut answered = 0;
-    let mut busy_until = node.env.clock.now();
+    let mut demand = ClientDemand::default();
     loop {
         let now = node.env.clock.now();
         let all = node.metrics.reads.all() + node.metrics.writes.all();
-        if all - answered >= BUSY_THRESHOLD {
-            busy_until = now + BUSY_FOR;
-        }
+        node.busy.store(demand.record(all - answered), Ordering::Release);
         answered = all;
-        node.busy.store(now < busy_until, Ordering::Release);
         node.publish_heartbeat_flags();
         services.layouts.observe_layouts();
         node.cache.maintain();

@@ -7,6 +7,7 @@
 //! - [`Breaker`]: a circuit breaker per peer.
 //! - [`LatencyWindow`]: latency quantiles per peer.
 //! - `CommitLatency`: how much slower than usual a store commits.
+//! - `ClientDemand`: whether background work should yield to clients.
 //! - [`AdaptiveWindow`]: a limit on requests in flight to a peer.
 //! - [`ConcurrencyLimit`]: a limit on client requests running on a node.
 
@@ -17,6 +18,7 @@ mod budget;
 mod commit_latency;
 mod compat;
 mod concurrency;
+mod demand;
 mod latency;
 mod log_limiter;
 mod sampler;
@@ -29,6 +31,7 @@ pub use bucket::TokenBucket;
 pub use budget::Budget;
 pub(crate) use commit_latency::CommitLatency;
 pub use concurrency::{ConcurrencyLimit, LoadSample};
+pub(crate) use demand::ClientDemand;
 pub use latency::LatencyWindow;
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use sampler::Sampler;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quorate::WriteOptions;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::sim::cluster::Setup;
@@ -75,6 +76,44 @@ fn join_hardly_rests_after_nearly_empty_partitions() {
     let idle = copy_time(0, false, MS);
     let busy = copy_time(0, true, 20 * MS);
     assert!(busy < 2 * idle, "idle: {idle} µs, busy: {busy} µs");
+}
+
+/// Returns the simulated time of a whole join, beside `reads` concurrent reads every four seconds.
+fn join_time(reads: usize) -> u64 {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { partitions: 256, lag: 0.0, ..Setup::new(1, 3) }).await;
+        let kv = world.cluster.kv(0).unwrap();
+        for key in 0..VALUES {
+            kv.put(id("large", &key.to_string()), vec![0; 16 << 10].into(), WriteOptions::default()).await.unwrap();
+        }
+        time.sleep(10 * SECOND).await;
+        let trickle = async {
+            loop {
+                try_join_all((0..reads).map(|_| world.read(0, id("b", "k")))).await.unwrap();
+                time.sleep(4 * SECOND).await;
+            }
+        };
+        let join = async {
+            let began = time.now();
+            let joiner = admit(&world).await;
+            (0..3).for_each(|source| world.delay(source, joiner, 100 * MS));
+            complete(&world, 4).await;
+            time.now() - began
+        };
+        tokio::select! {
+            biased;
+            took = join => took,
+            () = trickle => unreachable!("the client never stops"),
+        }
+    })
+}
+
+#[test]
+fn trickle_of_reads_hardly_slows_a_join() {
+    let idle = join_time(0);
+    let beside_trickle = join_time(10);
+    eprintln!("idle: {idle} µs, beside the trickle: {beside_trickle} µs");
+    assert!(2 * beside_trickle <= 3 * idle);
 }
 
 /// Returns whether a join survives while its operator holds the transfers back, and the joiner's flushes take `flush`.
