@@ -12,6 +12,7 @@ use super::backing::{announcement, write_marker};
 use super::catalog::Target;
 use super::gaps::Gap;
 use super::invalidate::{Delivery, Required, owner_wait};
+use super::redeliver::Redelivery;
 use super::state::{Cache, PEER_TIMEOUT};
 use crate::dynamo::replica::{Change, CommitObserver};
 use crate::kv::{Error, FloorToken};
@@ -102,14 +103,14 @@ impl WriteGuard {
         let cache = Arc::clone(&self.cache);
         let optional_deadline = cache.env.clock.now() + owner_wait(self.timeout);
         let deadline = self.deadline.max(optional_deadline);
-        for (target, mut delivery) in self.start(Some(floor)) {
-            let required = match self.level {
-                Level::All | Level::EachQuorum => Required::new(&target, self.level)?,
-                _ => Required::default(),
-            };
+        let level = if matches!(self.level, Level::All | Level::EachQuorum) { self.level } else { Level::Quorum };
+        for (mut target, mut delivery) in self.start(Some(floor)) {
             if self.through.as_ref() == Some(&target.bucket.name) {
-                cache.confirm(&target, &mut delivery, &required, optional_deadline, deadline).await?;
+                let change = &write_marker(Some(floor));
+                let redelivery = Redelivery { cache: &cache, change, level, optional_deadline, deadline };
+                redelivery.confirm(&mut target, &mut delivery).await?;
             } else {
+                let required = Required::new(&target, level)?;
                 let _ = cache.confirm(&target, &mut delivery, &required, optional_deadline, optional_deadline).await;
             }
         }

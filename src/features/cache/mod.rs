@@ -26,6 +26,7 @@ mod moves;
 mod options;
 mod origin;
 mod read;
+mod redeliver;
 mod revalidate;
 mod service;
 mod settings;

@@ -10,6 +10,7 @@ use super::catalog::{CacheBucket, Target};
 use super::entry::{KEEP_FOR_RELOAD_MS, answer_of, record_of};
 use super::invalidate::{Required, owner_wait};
 use super::messages::CacheRecord;
+use super::redeliver::Redelivery;
 use super::settings::ttl_required;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
@@ -67,15 +68,17 @@ impl Cache {
         // The owners may have changed during the probe.
         let current = self.bucket(&bucket.name).filter(|current| current.namespace == bucket.namespace);
         let bucket = current.as_ref().unwrap_or(bucket);
-        let target = Target::new(bucket, key);
+        let mut target = Target::new(bucket, key);
         let required = required_owners(&target, options.w)?;
         let mut delivery = self.deliver(&target, &change, bucket.all_owners(target.partition), options.timeout);
         // An owner that used up the wait during the probe gets only as long as the others need.
         let wait = owner_wait(options.timeout);
         let optional_deadline = (began + wait).max(self.env.clock.now() + wait / 4);
-        self.confirm(&target, &mut delivery, &required, optional_deadline, began + options.timeout).await?;
+        let deadline = began + options.timeout;
+        let redelivery = Redelivery { cache: self, change: &change, level: options.w, optional_deadline, deadline };
+        redelivery.confirm(&mut target, &mut delivery).await?;
         if delivery.confirmed.is_empty() && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
-            Box::pin(self.record_unconfirmed(&target, change.written, began + options.timeout)).await?;
+            Box::pin(self.record_unconfirmed(&target, change.written, deadline)).await?;
         }
 
         let confirmed = self.local_owners(&target).filter(|owner| delivery.confirmed.contains(owner)).count();

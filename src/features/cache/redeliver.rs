@@ -1,0 +1,60 @@
+//! Delivers a change again if the owners that its level requires were changing (I-CACHE-LEVEL).
+//!
+//! An owner confirms nothing before it has learned that it is one, and a former owner nothing that it could not pass on. A
+//! change keeps its version, so a second delivery cannot apply it twice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::catalog::Target;
+use super::invalidate::{Delivery, Required};
+use super::messages::CacheRecord;
+use super::state::Cache;
+use crate::kv::Error;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::Mono;
+
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// A change that has been sent to its owners.
+pub(super) struct Redelivery<'a> {
+    pub(super) cache: &'a Arc<Cache>,
+    pub(super) change: &'a CacheRecord,
+    pub(super) level: Level,
+    /// The end of the wait for the owners that the level does not require.
+    pub(super) optional_deadline: Mono,
+    pub(super) deadline: Mono,
+}
+
+impl Redelivery<'_> {
+    /// Waits until enough owners have confirmed the change. Leaves the last attempt in `target` and `delivery`.
+    pub(super) async fn confirm(self, target: &mut Target, delivery: &mut Delivery) -> Result<(), Error> {
+        let Self { cache, change, level, optional_deadline, deadline } = self;
+        let clock = &cache.env.clock;
+        let mut required = Required::new(target, level)?;
+        loop {
+            let Err(error) = cache.confirm(target, delivery, &required, optional_deadline, deadline).await else {
+                return Ok(());
+            };
+            if clock.now() + 2 * RETRY_DELAY >= deadline {
+                return Err(error);
+            }
+
+            // A node that is behind learns of the new layout meanwhile.
+            clock.sleep(RETRY_DELAY).await;
+            let earlier = &target.bucket;
+            let Some(current) = cache.bucket(&earlier.name).filter(|current| current.namespace == earlier.namespace)
+            else {
+                return Err(error);
+            };
+            if !earlier.is_moving() && current.layout().version() == earlier.layout().version() {
+                return Err(error);
+            }
+
+            *target = Target::new(&current, &target.key);
+            required = Required::new(target, level).map_err(|_| error)?;
+            *delivery =
+                cache.deliver(target, change, current.all_owners(target.partition), deadline.since(clock.now()));
+        }
+    }
+}
