@@ -15,6 +15,7 @@ use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
 use crate::platform::env::bugs;
 use crate::protocol::ring::risk::unavailable_partitions;
+use crate::protocol::ring::{BucketKind, BucketSettings};
 use crate::protocol::types::Mono;
 
 /// Longest wait at shutdown for the peers to learn of the drain.
@@ -74,15 +75,18 @@ pub(crate) fn begin(node: &NodeState) {
 }
 
 /// Waits until the peers know that this node is draining. A write that is forwarded to it as it stops has an unknown
-/// outcome and cannot be retried. Nothing is forwarded while every member owns every key.
+/// outcome and cannot be retried. Nothing is forwarded while every member owns every key, except atomic operations.
 pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline: Mono) {
     let (env, Some(snapshot)) = (&node.env, node.layout_manager.snapshot()) else { return };
     let layout = snapshot.newest();
     let spec = snapshot.newest().spec();
+    let forwards = |settings: &BucketSettings| {
+        settings.effective_n(layout) < layout.members().len()
+            || matches!(settings.kind(), BucketKind::Linearizable | BucketKind::Cache)
+    };
     let mut buckets = spec.buckets.values().chain([&spec.default_bucket]);
-    let has_non_owners = snapshot.chain.live().len() > 1
-        || buckets.any(|settings| settings.effective_n(layout) < layout.members().len());
-    if !has_non_owners || node.is_leaving.get() || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
+    let may_forward = snapshot.chain.live().len() > 1 || buckets.any(forwards);
+    if !may_forward || node.is_leaving.get() || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
         return;
     }
     let deadline = deadline.min(env.clock.now() + NOTICE_TIMEOUT);
