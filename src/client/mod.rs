@@ -24,9 +24,9 @@ use crate::kv::admin::layouts::{
     SkipRequest,
 };
 use crate::kv::admin::{
-    DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, Members, Owners,
-    RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView,
-    Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
+    ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
+    HintsWaited, Members, Owners, RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun, SnapshotRequest,
+    SnapshotsView, StalenessView, Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::cache::CacheKv;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
@@ -386,6 +386,14 @@ impl Client {
         let request = self.admin_request(method, "/admin/drain")?;
         // No failover, which would drain the wrong node.
         self.fetch_json(Route::Admin(&self.inner.admin[..1]), request).await
+    }
+
+    /// Vouches for the clock of the node at the first admin endpoint; see
+    /// [`NodeView::confirm_clock`](crate::kv::admin::NodeView::confirm_clock).
+    pub async fn confirm_clock(&self, confirmation: &ClockConfirmation) -> Result<ConfirmedClock, Error> {
+        // No failover, which would vouch for another node.
+        let first = self.inner.admin.get(..1).unwrap_or_default();
+        self.admin_post_to(first, "/admin/clock/confirm", confirmation, false).await
     }
 
     /// Lists the injected faults of the first admin endpoint that responds.

@@ -1,4 +1,5 @@
-//! One wrong clock gives no node a wrong time, in any order of steps, heartbeats, silences and restarts (I-CLOCK).
+//! One wrong clock gives no node a wrong time, in any order of steps, heartbeats, silences, restarts and an operator's
+//! confirmations (I-CLOCK).
 //!
 //! Node 0 has the faulty clock. The nodes judge their clocks with the production rules.
 
@@ -36,6 +37,7 @@ enum Action {
     Reply { node: usize, peer: usize },
     Silence { node: usize, peer: usize },
     Restart(usize),
+    Vouch(usize),
 }
 
 struct Clocks(Option<Bug>);
@@ -70,7 +72,7 @@ impl Model for Clocks {
     fn actions(&self, _: &Self::State) -> Vec<Action> {
         let mut actions = Vec::from([-HOUR_MS, 0, HOUR_MS].map(|to_ms| Action::Step { to_ms }));
         for node in 0..3 {
-            actions.push(Action::Restart(node));
+            actions.extend([Action::Restart(node), Action::Vouch(node)]);
             for peer in (0..3).filter(|peer| *peer != node) {
                 actions.extend([Action::Reply { node, peer }, Action::Silence { node, peer }]);
             }
@@ -91,6 +93,14 @@ impl Model for Clocks {
                 }
             }
             Action::Restart(node) => next[node] = Node { error_ms: state[node].error_ms, ..Node::default() },
+            Action::Vouch(node) => {
+                // The operator checks the clock first.
+                let is_allowed = evidence(3, state[node].readings.into_iter().flatten()).allows_vouching();
+                if is_allowed && state[node].error_ms == 0 {
+                    next[node].verdict = ClockVerdict::Right;
+                    next[node].was_judged = true;
+                }
+            }
             Action::Reply { node, peer } => {
                 let verdict = match state[peer].verdict {
                     _ if self.has(Bug::AnyPeerVouches) => ClockVerdict::Right,

@@ -287,3 +287,38 @@ fn concurrent_overwrites_through_every_node_all_succeed() {
         assert!(!world.read(0, id("b", "k")).await.unwrap().contains("old"));
     });
 }
+
+/// Has node 0 acknowledge an overwrite through the lagging node, and go away before the second round can ask it.
+/// Returns the result, and the simulated time that it took.
+async fn lose_the_differing_owner(world: &World, w: Level, is_silent: bool) -> (Result<WriteAnswer, Error>, u64) {
+    world.delay(LAGGING, 0, SECOND / 100);
+    world.delay(LAGGING, 1, if w == Level::All { SECOND / 200 } else { SECOND / 20 });
+    let leave = async {
+        world.time.sleep(SECOND / 65).await;
+        if is_silent { world.cluster.pause(0) } else { world.cluster.stop(0).await.unwrap() }
+    };
+    let began = world.time.now();
+    let overwrite = async { (write(world, LAGGING, Some("new"), at(w)).await, world.time.now() - began) };
+    tokio::join!(overwrite, leave).0
+}
+
+#[test]
+fn second_round_turns_to_another_owner_if_one_stops_or_falls_silent() {
+    for is_silent in [false, true] {
+        sim(1, |time| async move {
+            let world = after_missed_write(time, Some("old")).await;
+            lose_the_differing_owner(&world, Level::Quorum, is_silent).await.0.unwrap();
+            assert_eq!(world.read(1, id("b", "k")).await.unwrap(), "new");
+        });
+    }
+}
+
+#[test]
+fn second_round_that_needs_a_stopped_owner_fails_before_its_timeout() {
+    sim(1, |time| async move {
+        let world = after_missed_write(time, Some("old")).await;
+        let (result, took) = lose_the_differing_owner(&world, Level::All, false).await;
+        assert_eq!(result.unwrap_err().outcome, Outcome::Unknown);
+        assert!(took < 600_000, "{took} µs");
+    });
+}

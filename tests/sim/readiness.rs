@@ -199,6 +199,7 @@ fn cut_off_node_becomes_ready_and_names_the_members_it_lacks() {
         node.wait_until_ready().await.unwrap();
         let mut gaps = node.readiness_gaps();
         gaps.sort();
+        assert!(gaps.pop().unwrap().contains("no majority has confirmed its clock"));
         assert_eq!(gaps, ["n1 is down", "n2 is down"]);
         cluster.net().heal();
         assert!(cluster.until(5 * SECOND, || node.ready().is_err() || node.readiness_gaps().is_empty()).await);

@@ -1,6 +1,6 @@
 //! A node that does not know the time refuses what involves an expiry, and serves everything else (I-CLOCK).
 
-use quorate::kv::admin::NodeView as _;
+use quorate::kv::admin::{ClockConfirmation, NodeView as _};
 use quorate::listing::ListOptions;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
@@ -67,6 +67,8 @@ fn two_nodes_whose_clocks_differ_refuse_only_what_involves_an_expiry() {
             assert_eq!(increment("expiring").await.unwrap_err().outcome, Outcome::NotApplied);
             let warnings = world.cluster.node(machine).unwrap().status().attention;
             assert!(warnings.iter().any(|warning| warning.code == "clock_unconfirmed"));
+            let gaps = world.cluster.node(machine).unwrap().readiness_gaps();
+            assert!(gaps.iter().any(|gap| gap.contains("quorate confirm-clock")), "{gaps:?}");
 
             world.revive(2).await;
             time.sleep(2 * SECOND).await;
@@ -76,6 +78,70 @@ fn two_nodes_whose_clocks_differ_refuse_only_what_involves_an_expiry() {
             }
         });
     }
+}
+
+fn confirm(world: &World, machine: usize, time: Option<&str>) -> Result<(), Error> {
+    let mut confirmation = ClockConfirmation::default();
+    confirmation.time = time.map(String::from);
+    world.cluster.node(machine).unwrap().confirm_clock(confirmation).map(drop)
+}
+
+#[test]
+fn operator_vouches_for_one_clock_of_a_minority_until_a_restart_or_a_step() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup::new(1, 5)).await;
+        let put = async |machine| {
+            let key = (0..).map(|key| id("plain", &key.to_string())).find(|key| world.owners(key).contains(&machine));
+            let options = WriteOptions { w: Level::One, ttl: HOUR, ..WriteOptions::default() };
+            world.cluster.kv(machine).unwrap().put(key.unwrap(), "1".into(), options).await
+        };
+        let is_reported = |machine| {
+            let node = world.cluster.node(machine).unwrap();
+            node.readiness_gaps().iter().any(|gap| gap.contains("confirm-clock"))
+        };
+        for machine in 0..5 {
+            world.kill(machine);
+        }
+        tokio::join!(world.revive(0), world.revive(1));
+        time.sleep(2 * SECOND).await;
+        assert_refused(put(1).await);
+        assert_refused(confirm(&world, 0, Some("2026-01-01T02:00:00Z")));
+        assert!(is_reported(0) && is_reported(1));
+
+        confirm(&world, 0, None).unwrap();
+        time.sleep(SECOND).await;
+        for machine in 0..2 {
+            put(machine).await.unwrap();
+            assert!(!is_reported(machine));
+            assert!(!world.cluster.node(machine).unwrap().replica().identity().is_clock_confirmed(), "data stays");
+        }
+
+        world.kill(1);
+        world.cluster.clock(0).jump(60_000);
+        assert_refused(put(0).await);
+        confirm(&world, 0, None).unwrap();
+        put(0).await.unwrap();
+        world.kill(0);
+        world.revive(0).await;
+        assert_refused(put(0).await);
+    });
+}
+
+#[test]
+fn operator_cannot_vouch_against_a_confirmed_clock_and_a_majority_overrules_a_mistake() {
+    sim(1, |time| async move {
+        let world = restart_two(time, TWO_HOURS_MS).await;
+        confirm(&world, 1, None).unwrap();
+        time.sleep(SECOND).await;
+        assert_refused(confirm(&world, 0, None));
+
+        world.revive(2).await;
+        time.sleep(2 * SECOND).await;
+        assert_refused(confirm(&world, 1, None));
+        for bucket in BUCKETS {
+            assert_eq!(world.read(1, id(bucket, "expiring")).await.unwrap(), "1");
+        }
+    });
 }
 
 #[test]

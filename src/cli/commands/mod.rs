@@ -8,6 +8,7 @@ mod bucket;
 mod cert;
 mod compact;
 mod config;
+mod confirm_clock;
 mod delete_range;
 mod demo;
 mod dev;
@@ -64,6 +65,7 @@ use bucket::{BUCKET, BucketArgs};
 use cert::{CERT, CertArgs};
 use compact::COMPACT;
 use config::{CONFIG, ConfigArgs};
+use confirm_clock::{CONFIRM_CLOCK, ConfirmClockArgs};
 use doctor::{DOCTOR, DoctorArgs};
 use drain::{DRAIN, DrainArgs};
 use export::{EXPORT, ExportArgs};
@@ -232,6 +234,9 @@ enum Command {
     /// Stop a node from accepting client requests and wait until it is safe to shut down.
     #[command(after_help = DRAIN)]
     Drain(DrainArgs),
+    /// Vouch for the clock of a node that reaches no majority, so that it serves values with a TTL.
+    #[command(after_help = CONFIRM_CLOCK)]
+    ConfirmClock(ConfirmClockArgs),
     /// Plan, review and commit changes to membership and partition ownership.
     #[command(after_help = LAYOUT)]
     Layout(LayoutArgs),
@@ -299,6 +304,7 @@ impl Cli {
             Command::Lab(args) => Box::pin(lab::lab(args)).await,
             Command::Fault(args) => Box::pin(fault::fault(args)).await,
             Command::Drain(args) => Box::pin(drain::drain(args)).await,
+            Command::ConfirmClock(args) => Box::pin(confirm_clock::confirm_clock(args)).await,
             Command::Hot(args) => Box::pin(hot::hot(args)).await,
             Command::Top(args) => Box::pin(top::top(args)).await,
             Command::Import(args) => Box::pin(import::import(args)).await,

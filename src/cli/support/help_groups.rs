@@ -46,7 +46,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "tombstones",
         ],
     ),
-    ("Maintenance", &["layout", "drain", "repair", "compact", "workers"]),
+    ("Maintenance", &["layout", "drain", "repair", "compact", "workers", "confirm-clock"]),
     ("Backup and recovery", &["backup", "snapshot", "restore", "salvage"]),
     ("Testing", &["bench", "lab", "fault"]),
     ("Help", &["completions", "man", "version", "help"]),

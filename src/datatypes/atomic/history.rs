@@ -114,7 +114,8 @@ impl History {
     /// Forgets the requests that are older than `window` or exceed the limits. `now` is `None` if the time is unknown.
     pub(super) fn trim(&mut self, now: Option<Wall>, window: Duration) {
         if let Some(now) = now {
-            self.requests.iter_mut().filter(|known| known.at == UNDATED).for_each(|known| known.at = now);
+            // This dates the undated requests, and those that a fast clock has dated in the future.
+            self.requests.iter_mut().for_each(|known| known.at = known.at.min(now));
             self.requests.retain(|known| known.at + window >= now);
         }
         if self.requests.len() <= MAX_REQUESTS_PER_ROUTE {

@@ -49,6 +49,8 @@ struct Preference {
     rank: Rank,
     /// The owner does not serve reads yet and may be missing data.
     is_joining: bool,
+    /// The owner may lose the key before the write's second round.
+    is_departing: bool,
     distance: Distance,
 }
 
@@ -77,6 +79,8 @@ impl Coordinator {
                     is_unsuitable: !write.is_none_or(accepts),
                     rank: up.rank(member.store),
                     is_joining: !located.route.reads_from(member.store),
+                    is_departing: located.route.is_departing(member.store)
+                        && write.is_some_and(|plan| plan.may_need_second_round(located.kind())),
                     distance: distances.of(member.store),
                 };
                 (preference, member.store)
@@ -435,12 +439,19 @@ mod tests {
         let near = Distance::default();
         let zone = Distance { neighbourhood: Neighbourhood::SameRegion, ..near };
         let region = Distance { neighbourhood: Neighbourhood::OtherRegion, ..near };
-        let rank = |distance| Preference { is_unsuitable: false, rank: Rank::Healthy, is_joining: false, distance };
+        let rank = |distance| Preference {
+            is_unsuitable: false,
+            rank: Rank::Healthy,
+            is_joining: false,
+            is_departing: false,
+            distance,
+        };
         let order = [
             rank(near),
             rank(zone),
             rank(region),
             rank(Distance { tier: 1, ..near }),
+            Preference { is_departing: true, ..rank(near) },
             Preference { is_joining: true, ..rank(near) },
             Preference { rank: Rank::Degraded, ..rank(near) },
             Preference { is_unsuitable: true, ..rank(near) },

@@ -12,7 +12,7 @@ use crate::dynamo::coordinator::operation::{QuorumWrite, SessionFloor, WriteExtr
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
@@ -247,13 +247,14 @@ impl Coordinator {
             return replica_error_reply(&ReplicaError::Barred(block_reason));
         }
         let admitted = match self.admit() {
-            Ok(admitted) => admitted,
+            // A stop waits for this slot, so it must last through a second round.
+            Ok(admitted) => Arc::new(admitted),
             Err(error) => return client_error_reply(&error),
         };
-        let delayed_since = if extras.first_attempt.is_none() { self.delayed_since(&plan) } else { None };
+        let delayed_since = self.delayed_since(&plan);
         extras.first_attempt = extras.first_attempt.or(delayed_since);
         let write = QuorumWrite { fallback_for, ..QuorumWrite::new(plan, extras, began, began + budget) };
-        match self.coordinate_write(located, write, (admitted, guard)).await {
+        match self.coordinate_write(located, write, (Arc::clone(&admitted), guard)).await {
             Ok(_) if sender.has_lost_coordinator(self, w) => {
                 let detail = format!("{CHANGED_REGION}; the write may still have been applied");
                 client_error_reply(&Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
@@ -269,7 +270,10 @@ impl Coordinator {
                 context: encode_vector(&wrote.context),
                 expires_at_ms: wrote.expires_at.map(|at| at.0),
             })),
-            Err(error) if delayed_since.is_some() => client_error_reply(&error.for_delayed_write()),
+            // If the sender still waits, the write only looks late, because the clocks differ.
+            Err(error) if delayed_since.is_some() && error.reason() == Some(ErrorReason::RetryTooOld) => {
+                Reply::refused(RefusalCode::ClockDrift, "by this node's clock, the request arrived after its deadline")
+            }
             Err(error) => client_error_reply(&error),
         }
     }

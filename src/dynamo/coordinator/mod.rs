@@ -18,6 +18,7 @@
 
 mod admission;
 mod alarm;
+pub(crate) mod clock_retry;
 mod compat;
 mod floor;
 pub(crate) mod forward;
@@ -36,6 +37,7 @@ pub(crate) mod predecessors;
 mod put;
 mod ranking;
 mod read_memory;
+pub(crate) mod record_memory;
 mod relay;
 pub(super) mod relay_buffer;
 pub(crate) mod replies;
@@ -47,6 +49,7 @@ mod staleness;
 pub(super) mod state;
 pub(super) mod validation;
 pub(crate) mod withdrawal;
+pub(crate) mod write_memory;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};

@@ -9,6 +9,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Explain, Level, Requirement};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
 use crate::protocol::types::{Digest, Mono, StoreId, TraceId, Wall};
 
@@ -109,6 +110,11 @@ impl WritePlan {
     /// Returns `true` for a put and `false` for a delete.
     pub(super) fn adds_value(&self) -> bool {
         self.payload.value.is_some()
+    }
+
+    /// Returns whether the write may need a second round, for which its coordinator must still be an owner.
+    pub(super) fn may_need_second_round(&self, kind: BucketKind) -> bool {
+        kind.data_type().is_some() || kind == BucketKind::Siblings && self.is_blind_delete()
     }
 
     /// Returns whether the write supersedes whatever its coordinator stores, as a delete without a context does.

@@ -88,7 +88,16 @@ impl Route {
 
     /// Returns whether `store` is an owner in the layout that reads use.
     pub(crate) fn reads_from(&self, store: StoreId) -> bool {
-        let regions = self.live.iter().filter(|owners| owners.layout == self.read).flat_map(|owners| &owners.regions);
+        self.is_owner_in(self.read, store)
+    }
+
+    /// Returns whether the owner `store` gives up the partition when the running change completes.
+    pub(super) fn is_departing(&self, store: StoreId) -> bool {
+        self.live.len() > 1 && !self.is_owner_in(self.live[0].layout, store)
+    }
+
+    fn is_owner_in(&self, layout: u64, store: StoreId) -> bool {
+        let regions = self.live.iter().filter(|owners| owners.layout == layout).flat_map(|owners| &owners.regions);
         regions.into_iter().any(|region| region.owners.iter().take(region.n).any(|owner| *owner == store))
     }
 }

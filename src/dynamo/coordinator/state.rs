@@ -15,6 +15,7 @@ use super::put::WriteDrivers;
 use super::read_memory::ReadMemory;
 use super::relay_buffer::RelayBuffer;
 use super::route::Routes;
+use super::write_memory::WriteLimits;
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Place, Replica, ReplicaError};
@@ -67,6 +68,7 @@ pub(in crate::dynamo) struct Inner {
     pub(super) reads: Arc<Admission>,
     pub(super) read_memory: ReadMemory,
     pub(super) writes: Arc<Admission>,
+    pub(super) write_limits: WriteLimits,
     pub(super) write_drivers: WriteDrivers,
     pub(super) lists: AtomicUsize,
     /// Number of requests that peers have refused because their layouts differed.
@@ -129,6 +131,7 @@ impl Coordinator {
             reads: Arc::default(),
             read_memory: ReadMemory::new(),
             writes: Arc::default(),
+            write_limits: WriteLimits::new(),
             lists: AtomicUsize::new(0),
             layout_mismatches: AtomicU64::new(0),
             requests: Mutex::default(),
@@ -149,8 +152,9 @@ impl Coordinator {
         self.inner.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Limits the memory of the local records that running reads hold. Call once, before the first read.
-    pub(crate) fn limit_read_memory(&self, bytes: usize) {
+    /// Limits the memory of the local records that running requests hold. Call once, before the first request.
+    pub(crate) fn limit_record_memory(&self, bytes: usize) {
+        self.inner.write_limits.limit_to(bytes);
         self.inner.read_memory.limit_to(bytes);
     }
 

@@ -4,8 +4,10 @@
 //! also leaves all other writes to them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tracing::{error, info};
 
 use super::Peers;
@@ -13,6 +15,7 @@ use crate::dynamo::replica::{ClockPair, Judgement, Renewal, WriteBlockReason};
 use crate::kv::Error;
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::Heartbeat;
+use crate::protocol::causality::clock_steps::ForwardSteps;
 use crate::protocol::causality::clock_verdict::{ClockEvidence, ClockVerdict, ClusterTime};
 use crate::protocol::causality::{ClockSample, Drift, DriftRule, Object};
 use crate::protocol::types::{Mono, StoreId, Wall};
@@ -20,7 +23,7 @@ use crate::protocol::types::{Mono, StoreId, Wall};
 /// Interval at which a node checks whether it may assign versions again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after a start or a step in which the reachable members answer a heartbeat.
-const SETTLING_TIME: Duration = Duration::from_secs(1);
+pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(1);
 const SETTLING_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A reply takes longer only if this process was paused. Its error would let any clock agree.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
@@ -37,8 +40,10 @@ struct Reading {
 pub(super) struct Clocks {
     rule: DriftRule,
     readings: BTreeMap<StoreId, Reading>,
-    /// The time at which the last start or step was noticed.
-    stepped_at: Mono,
+    /// The time at which the last start, step or dispute was noticed.
+    unsettled_at: Mono,
+    forward_steps: ForwardSteps,
+    became_right: Arc<Notify>,
     /// Whether the node may have assigned timestamps that lead the members' time.
     was_ahead: bool,
 }
@@ -46,7 +51,14 @@ pub(super) struct Clocks {
 impl Clocks {
     pub(super) fn new(max_clock_drift: Duration) -> Self {
         let rule = DriftRule { max_clock_drift };
-        Self { rule, readings: BTreeMap::new(), stepped_at: Mono::default(), was_ahead: false }
+        Self {
+            rule,
+            readings: BTreeMap::new(),
+            unsettled_at: Mono::default(),
+            forward_steps: ForwardSteps::default(),
+            became_right: Arc::default(),
+            was_ahead: false,
+        }
     }
 
     pub(super) fn forget(&mut self, store: StoreId) {
@@ -65,6 +77,19 @@ impl Clocks {
         Some((ClockSample { ahead_ms, ..sample }, verdict))
     }
 
+    /// Records that `verdict` replaces `held`, which is `None` after a start or step.
+    fn record_verdict(&mut self, held: Option<ClockVerdict>, verdict: ClockVerdict, now: ClockPair) {
+        if let Some(time) = (ClusterTime { wall: now.wall, verdict }).known() {
+            self.forward_steps.observe(now.mono, time, self.rule.max_clock_drift);
+        }
+        if held.is_none() || held != Some(verdict) && verdict == ClockVerdict::Disputed {
+            self.unsettled_at = now.mono;
+        }
+        if held != Some(verdict) && verdict == ClockVerdict::Right {
+            self.became_right.notify_one();
+        }
+    }
+
     /// Returns the milliseconds by which this clock leads the lower median of the reachable ones, if there are any.
     fn median_offset(&self) -> Option<i64> {
         let mut ahead: Vec<i64> = self.readings.values().map(|reading| reading.sample.ahead_ms).chain([0]).collect();
@@ -72,6 +97,11 @@ impl Clocks {
         (ahead.len() > 1).then(|| ahead[(ahead.len() - 1) / 2].saturating_neg())
     }
 }
+
+/// Error for a clock that the reachable members contradict.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("this node's clock differs from those of a majority, or from a confirmed one; correct the clock that is wrong")]
+pub(crate) struct Contradicted;
 
 /// The members' time, as far as the node with these peers knows it.
 #[derive(Clone, Copy)]
@@ -87,14 +117,12 @@ impl ClusterClock<'_> {
         let inner = &self.0.inner;
         let mut time = self.now();
         let mut deadline = None;
-        while time.verdict == ClockVerdict::Unknown {
+        while time.known().is_none() {
             let now = inner.env.clock.now();
             self.judge();
-            let settled_at = inner.clocks.lock().stepped_at + SETTLING_TIME;
+            let settled_at = inner.clocks.lock().unsettled_at + SETTLING_TIME;
             time = self.now();
-            if time.verdict != ClockVerdict::Unknown
-                || now >= settled_at.min(*deadline.get_or_insert(now + timeout / 2))
-            {
+            if time.known().is_some() || now >= settled_at.min(*deadline.get_or_insert(now + timeout / 2)) {
                 break;
             }
             inner.env.clock.sleep(SETTLING_POLL_INTERVAL).await;
@@ -108,6 +136,31 @@ impl ClusterClock<'_> {
             return Ok(self.0.inner.env.clock.wall());
         }
         self.settled(timeout).await.known().ok_or_else(Error::unconfirmed_clock)
+    }
+
+    /// Returns the distance by which the members' time has stepped forward within the last `age`.
+    pub(crate) fn forward_steps_within(self, age: Duration) -> Duration {
+        let inner = &self.0.inner;
+        inner.clocks.lock().forward_steps.total_within(age, inner.env.clock.now())
+    }
+
+    /// Takes an operator's word that the clock is right, unless the reachable members contradict it.
+    pub(crate) fn vouch(self) -> Result<(), Contradicted> {
+        let inner = &self.0.inner;
+        let status = inner.replica.identity().clock();
+        let mut clocks = inner.clocks.lock();
+        let now = ClockPair::read(&*inner.env.clock);
+        let evidence = self.evidence(&clocks, now);
+        if !evidence.allows_vouching() {
+            return Err(Contradicted);
+        }
+
+        let held = status.judgement(now).map(|held| held.verdict);
+        let verdict = ClockVerdict::Right;
+        let is_by_majority = evidence.by_majority().is_some();
+        status.set(Judgement { verdict, is_by_majority, at: now, limit: clocks.limit() });
+        clocks.record_verdict(held, verdict, now);
+        Ok(())
     }
 
     /// Returns this clock's lead in milliseconds, and whether it is known to be wrong.
@@ -149,9 +202,6 @@ impl ClusterClock<'_> {
         let mut clocks = inner.clocks.lock();
         let now = ClockPair::read(&*inner.env.clock);
         let held = identity.clock().judgement(now).map(|held| held.verdict);
-        if held.is_none() {
-            clocks.stepped_at = now.mono;
-        }
         let evidence = self.evidence(&clocks, now);
         let among_reachable = || clocks.rule.evaluate(&Vec::from_iter(evidence.peers.iter().map(|peer| peer.0)));
         let bug = if evidence.peers.is_empty() { Bug::TrustLoneClock } else { Bug::TrustReachableClocks };
@@ -183,6 +233,7 @@ impl ClusterClock<'_> {
             let verdict = fresh.unwrap_or_default();
             let is_by_majority = evidence.by_majority().is_some();
             identity.clock().set(Judgement { verdict, is_by_majority, at: now, limit: clocks.limit() });
+            clocks.record_verdict(held, verdict, now);
         }
         drift
     }
@@ -196,8 +247,8 @@ impl ClusterClock<'_> {
         }
         let was_ahead = {
             let clocks = inner.clocks.lock();
-            // Only a confirmed clock can show that the previous process run's clock was ahead.
-            clocks.was_ahead || identity.is_clock_confirmed() && identity.clock_started_ahead(clocks.limit())
+            // No peer contradicts a clock that is corrected while the node is stopped, or together with all others.
+            clocks.was_ahead || identity.is_clock_confirmed() && identity.is_lease_ahead(clocks.limit())
         };
         if was_ahead {
             // Change incarnation, so the corrected clock cannot reissue timestamps assigned while it was ahead.
@@ -220,8 +271,10 @@ pub(super) fn start(peers: &Peers) {
     let peers = peers.clone();
     let tasks = peers.inner.env.tasks.clone();
     tasks.spawn(async move {
+        let became_right = Arc::clone(&peers.inner.clocks.lock().became_right);
         loop {
-            peers.inner.env.clock.sleep(CHECK_INTERVAL).await;
+            // The check is due either way.
+            let _ = peers.inner.env.timeout(CHECK_INTERVAL, became_right.notified()).await;
             let offset = peers.clock_offset().map_or(0, |(ahead_ms, _)| ahead_ms);
             peers.inner.metrics.peers.clock_offset.set(offset as f64 / 1000.0);
             peers.clock().unblock_if_in_time().await;

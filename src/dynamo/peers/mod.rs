@@ -53,6 +53,7 @@ use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, TraceId};
 
+pub(crate) use clocks::SETTLING_TIME;
 pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;

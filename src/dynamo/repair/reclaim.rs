@@ -50,9 +50,11 @@ async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
         let Some(layout) = node.layout_manager.newest() else { continue };
         let reports: Vec<_> = layout.members().iter().map(|member| gossiper.memory_of(member.node)).collect();
         let mut is_pressed = tracker.is_under_pressure();
+        let latest = node.peers.clock().now().known().unwrap_or(Wall(u64::MAX));
+        tracker.pressure().limit_to(latest);
         for report in reports.iter().flatten() {
             is_pressed |= report.is_under_pressure;
-            tracker.pressure().forget_until(report.forgotten_until);
+            tracker.pressure().forget_until(report.forgotten_until.min(latest));
         }
         // A member with a disk, or of an older release, relies on the whole grace period in a GC round.
         tracker.pressure().set_collects_early(is_pressed && reports.iter().all(Option::is_some));

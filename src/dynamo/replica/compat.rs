@@ -37,7 +37,10 @@ impl crate::dynamo::replica::Identity {
         self.is_clock_confirmed()
     }
     pub fn began_ahead(&self, apart: std::time::Duration) -> bool {
-        self.clock_started_ahead(apart)
+        self.is_lease_ahead(apart)
+    }
+    pub fn clock_started_ahead(&self, apart: std::time::Duration) -> bool {
+        self.is_lease_ahead(apart)
     }
     pub fn disowns(&self, generation: u64, boot: u64) -> bool {
         self.is_foreign_run(generation, boot)

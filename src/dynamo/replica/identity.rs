@@ -326,11 +326,10 @@ impl Identity {
         self.clock_status.is_confirmed()
     }
 
-    /// Returns whether the hybrid logical clock started further ahead of the wall clock than the lease plus the drift
-    /// `apart` explain. This happens when a fast clock is corrected while the node is stopped.
-    #[must_use]
-    pub fn clock_started_ahead(&self, apart: Duration) -> bool {
-        self.read().clock_base.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
+    /// Returns whether the timestamp lease ends further ahead of the wall clock than its length plus the drift `apart`
+    /// explain. This happens when a fast clock is corrected.
+    pub(crate) fn is_lease_ahead(&self, apart: Duration) -> bool {
+        self.read().lease.until.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
     }
 
     /// Returns a durable counter that advances while the store receives writes. A peer that has seen a higher value

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ use super::recovery::snapshot::Snapshotting;
 use super::replies::ReplySender;
 use super::requests::client_write::{ClientWriteRequest, LocalWrite, VersionedWrite};
 use super::requests::conflict_log::ConflictLog;
+use super::requests::lead_log::LeadLog;
 use super::requests::register::{Added, Phase, Vote};
 use super::secondary::{ENTRIES_PER_JOB, IndexSet, SharedIndexes};
 use super::shared_commit::{CommitRole, Committer};
@@ -92,6 +93,9 @@ pub struct MergeRequest {
     /// The GC epoch obtained before the object was read; the lowest one if several copies were merged.
     pub epoch: Epoch,
 }
+
+/// Size of the stored records at which a batch ends. It keeps them all until its commit, however small its writes are.
+const MAX_LOADED_BYTES: usize = 4 << 20;
 
 /// The result of a committed operation.
 #[derive(Clone, Copy, Debug)]
@@ -235,6 +239,7 @@ pub(super) struct Shard {
     pub(super) gc_states: Arc<GcStates>,
     pub(super) census: Arc<Census>,
     pub(super) conflicts: ConflictLog,
+    pub(super) leads: LeadLog,
     pub(super) isolated_writes: super::IsolatedWrites,
     pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
@@ -251,6 +256,8 @@ pub(super) struct Shard {
     pub(super) leaf_scans: Running<LeafScan>,
     /// Record bytes that the current batch has charged to an in-memory store.
     pub(super) uncommitted_bytes: AtomicU64,
+    /// Bytes of the stored records that the current batch has loaded.
+    loaded_bytes: AtomicUsize,
     pub(super) clock: NodeClock,
     pub(super) era: u64,
 }
@@ -269,6 +276,7 @@ impl Shard {
         let clock = NodeClock::starting_after(Stamp(0));
         let ReplicaOptions { durability, partitions, max_clock_drift: drift, .. } = *options;
         Self {
+            leads: LeadLog::new(&env.clock, drift),
             storage,
             identity,
             health,
@@ -294,13 +302,15 @@ impl Shard {
             chunk_reads: Running::default(),
             leaf_scans: Running::default(),
             uncommitted_bytes: AtomicU64::new(0),
+            loaded_bytes: AtomicUsize::new(0),
             clock,
             era: u64::MAX,
         }
     }
 
     /// Executes operations in memory and builds their batch. Immediately sends read results, errors and newly versioned
-    /// writes. Takes no further operation once the batch changes [`ENTRIES_PER_JOB`] entries of secondary indexes.
+    /// writes. Takes no further operation once the batch changes [`ENTRIES_PER_JOB`] entries of secondary indexes, or
+    /// has loaded [`MAX_LOADED_BYTES`].
     pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
         let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
         let mut waiting = Vec::new();
@@ -319,6 +329,7 @@ impl Shard {
         };
         let indexes = self.indexes.load();
         let mut entries = 0;
+        *self.loaded_bytes.get_mut() = 0;
         for op in ops {
             let indexed_key = op.written_key().filter(|stored| indexes.covers(stored)).cloned();
             match op {
@@ -381,7 +392,7 @@ impl Shard {
             if let Some(stored) = indexed_key {
                 entries += loaded.get(&stored).map_or(0, |entry| entry.estimate_entries(&stored, &indexes));
             }
-            if entries >= ENTRIES_PER_JOB {
+            if entries >= ENTRIES_PER_JOB || *self.loaded_bytes.get_mut() >= MAX_LOADED_BYTES {
                 break;
             }
         }
@@ -538,6 +549,7 @@ impl Shard {
                     Some(record) => Loaded::decode(&place.stored, record)
                         .map_err(|error| self.quarantine(place, &error.to_string()))?,
                 };
+                self.loaded_bytes.fetch_add(found.old_record.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
                 Ok(entry.insert(found))
             }
         }
@@ -646,6 +658,7 @@ impl Shard {
             return Err(self.reject_for_disk_space());
         }
         self.conflicts.record(&place.stored, &entry.object, &incoming, || self.env.clock.now());
+        self.leads.record(&place.stored, &entry.object, &incoming);
         let merged = entry.object.merge(&incoming, &request.rules);
         self.count_dot_collisions(place.partition, &merged);
         if is_recovery && entry.object.is_empty() {

@@ -10,7 +10,8 @@ use super::{AtomicResult, PageLoader, lock_waits};
 use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
-use crate::dynamo::replica::{ClientWriteRequest, Phase, ReplicaError};
+use crate::dynamo::coordinator::write_memory::WriteMemory;
+use crate::dynamo::replica::{ClientWriteRequest, LocalRead, Phase, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::env::bugs;
 use crate::platform::env::compute::compute;
@@ -154,7 +155,12 @@ impl<'a> Batch<'a> {
         }
         let requirement = proposer.votes_needed(&located, self.level)?;
         let _counting = in_flight.begin_quorum(located.place.partition);
-        let adopted = match self.resume_ballot(&located).await? {
+        let memory = WriteMemory::of(proposer.coordinator());
+        let (local, _memory) = match memory.try_load(&located.place) {
+            Some(loaded) => loaded,
+            None => self.before_deadline(Box::pin(memory.load(&located.place))).await?,
+        };
+        let adopted = match self.resume_ballot(&located, local)? {
             Some(adopted) => adopted,
             None => {
                 Box::pin(self.check_room_for_new_key(&located, &requirement)).await?;
@@ -182,12 +188,8 @@ impl<'a> Batch<'a> {
 
     /// Returns the local state if its highest sibling is a proposal by this node's current actor. That actor has
     /// forgotten none of its proposals (I-MINT), so it can continue under the same ballot.
-    async fn resume_ballot(&self, located: &ObjectRoute) -> Result<Option<Adopted>, Error> {
+    fn resume_ballot(&self, located: &ObjectRoute, record: LocalRead) -> Result<Option<Adopted>, Error> {
         let replica = &self.proposer.inner.replica;
-        let record = match replica.read_cached(&located.place) {
-            Some(record) => record,
-            None => self.before_deadline(replica.read_after_miss(located.place.clone())).await?,
-        };
         // The storage thread quarantines an undecodable record when it adds the promise.
         let object = record.map_err(|error| self.proposer.coordinator().client_error(&error))?.map(decode_object);
         let Some(adopted) = object.and_then(Result::ok).and_then(Adopted::of) else { return Ok(None) };

@@ -10,6 +10,7 @@ use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
 use crate::datatypes::atomic::Step;
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::coordinator::clock_retry;
 use crate::dynamo::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
 use crate::dynamo::coordinator::forwarded::{counted_message, explain_json};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -56,7 +57,7 @@ impl Proposer {
             if uncertain.is_some() && !is_repeatable(&plan) {
                 break error;
             }
-            if !self.wait_until_retryable(&error, &snapshot, deadline).await {
+            if !self.wait_until_retryable(&error, &snapshot, plan.timeout, deadline).await {
                 break error;
             }
         };
@@ -71,12 +72,21 @@ impl Proposer {
 
     /// Returns whether to retry an operation that failed in the layouts of `snapshot`, after the wait that its cause
     /// needs.
-    async fn wait_until_retryable(&self, error: &Error, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
+    async fn wait_until_retryable(
+        &self,
+        error: &Error,
+        snapshot: &LayoutSnapshot,
+        timeout: Duration,
+        deadline: Mono,
+    ) -> bool {
         let coordinator = self.coordinator();
         if coordinator.can_retry_in_new_layout(snapshot, deadline) {
             return true;
         }
         if coordinator.wait_for_join_retry(error, deadline).await {
+            return true;
+        }
+        if clock_retry::wait(coordinator, error, timeout, deadline).await {
             return true;
         }
         withdrawal::wait_for_retry(coordinator, error, deadline).await

@@ -7,6 +7,7 @@ pub(crate) mod backups;
 mod bucket_settings;
 mod buckets;
 mod cache_settings;
+mod clock;
 mod degraded;
 mod drain;
 mod faults;
@@ -38,6 +39,7 @@ pub use buckets::{
 };
 pub use cache_settings::CacheView;
 pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};
+pub use clock::{ClockConfirmation, ConfirmedClock};
 pub use degraded::DegradedMember;
 #[cfg(feature = "http")]
 pub(crate) use degraded::WithDegraded;

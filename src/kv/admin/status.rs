@@ -73,6 +73,11 @@ pub trait NodeView:
     fn replicas(&self, _id: ObjectId, _timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
         Box::pin(async { Err(Error::refused(ErrorCode::NotServing, "this node cannot show its replicas")) })
     }
+    /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
+    /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
+    fn confirm_clock(&self, _confirmation: super::ClockConfirmation) -> Result<super::ConfirmedClock, Error> {
+        Err(Error::refused(ErrorCode::NotServing, "this node has no clock to confirm"))
+    }
     /// Returns the certificates and tokens that the HTTP listeners enforce. The default is none.
     fn security(&self) -> Arc<Security> {
         Arc::default()

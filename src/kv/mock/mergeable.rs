@@ -33,8 +33,14 @@ impl MockKv {
             supersedes: context.map_or(Supersedes::Seen, Supersedes::Covered),
         };
         let idempotency_window = MergeRules::default().idempotency_window;
-        let writer =
-            Writer { actor: ACTOR, stamp: state.clock.next(now), now, idempotency_window, first_attempt: None };
+        let writer = Writer {
+            actor: ACTOR,
+            stamp: state.clock.next(now),
+            now,
+            idempotency_window,
+            first_attempt: None,
+            below_attempts: Default::default(),
+        };
         let local = state.objects.get(id).cloned().unwrap_or_default();
         if request.is_touch() && !local.is_live(now) {
             return Err(Error::no_value());

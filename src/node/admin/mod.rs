@@ -2,6 +2,7 @@
 
 #[cfg(feature = "http")]
 pub(super) mod backups;
+mod clock;
 pub(crate) mod diagnostics;
 pub(super) mod faults;
 mod fleet;

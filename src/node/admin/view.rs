@@ -12,8 +12,8 @@ use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::TargetHintStats;
 use crate::kv::Error;
 use crate::kv::admin::{
-    BucketAdmin, DegradedMember, HealthWarning, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView,
-    ReplicasView, RingView, RoutingSource, StalenessView, Status,
+    BucketAdmin, ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, NodeReport, NodeView,
+    NodesView, Owners, RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
 };
 use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
@@ -70,6 +70,10 @@ impl NodeView for Node {
 
     fn readiness_gaps(&self) -> Vec<String> {
         self.services().readiness.gaps()
+    }
+
+    fn confirm_clock(&self, confirmation: ClockConfirmation) -> Result<ConfirmedClock, Error> {
+        super::clock::confirm(&self.services().state, &confirmation)
     }
 
     fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {

@@ -41,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Polling interval while the node waits for a member that may never return.
 const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const UNCONFIRMED_CLOCK: &str = "this node refuses requests that involve an expiry, because no majority has confirmed its \
+                                 clock; start the members that are down, or run `quorate confirm-clock`";
 
 /// The reason that a serving node is not ready.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -184,6 +186,9 @@ impl ReadinessMonitor {
         }
         let block = self.node.replica.identity().write_block_reason().filter(|_| !health.is_read_only());
         gaps.extend(block.map(|reason| format!("this node cannot coordinate writes: {reason}")));
+        if self.node.peers.clock().now().known().is_none() {
+            gaps.push(UNCONFIRMED_CLOCK.into());
+        }
         if self.node.replica.file_damage().is_some() {
             gaps.push("this node's store is damaged, and needs a salvage".into());
         }

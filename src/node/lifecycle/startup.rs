@@ -154,7 +154,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     };
     let coordinator =
         Coordinator::new(&env, replica.clone(), peers.clone(), layout_manager.clone(), Arc::clone(&metrics), limits);
-    coordinator.limit_read_memory(node_options.resources.responses);
+    coordinator.limit_record_memory(node_options.resources.responses);
     let auto_join = Setting::from(node.auto_join);
     let options = bootstrap_options(&config, &identity, auto_join.clone());
     let memory = is_fleet.then_some(&fleet_memory);

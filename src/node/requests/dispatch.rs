@@ -16,13 +16,14 @@ use super::retry;
 use super::store::StoreRequests;
 use crate::datatypes::atomic::Applied;
 use crate::dynamo::cluster::{HiddenWrite, WriteFences};
+use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::features::cache::CacheBucket;
 use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
 use crate::kv::cache::{CacheRead, OnMiss, not_a_cache_error};
 use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
-use crate::kv::{ErrorCode, Outcome};
+use crate::kv::{ErrorCode, Outcome, Patch};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::confirmation;
@@ -112,8 +113,10 @@ impl Requests {
     /// Answers a client's write. Waits while its bucket is fenced, and repeats it if the bucket was created meanwhile.
     pub(crate) async fn write_when_unfenced(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.node.peers.clock().now().estimate())?;
-        let has_key = request.options.idempotency_key.is_some();
-        let first_attempt = has_key.then(|| retry::first_attempt(&self.node, request.retry_age)).flatten();
+        let first_attempt = match request.options.idempotency_key {
+            Some(_) => retry::first_attempt(&self.node, request.retry_age, &mut request.options.timeout).await,
+            None => None,
+        };
         self.node.wait_while_paused().await;
         let fences = WriteFences(&self.node.layout_manager);
         let clock = &self.node.env.clock;
@@ -151,12 +154,14 @@ impl Requests {
 
     /// Gives the settings of a new cache half of the write's time to follow its layout to this node.
     async fn wait_for_cache_settings(&self, request: &mut WriteRequest) {
+        let clock = &self.node.env.clock;
         let reserved = request.options.timeout / 2;
+        let deadline = clock.now() + request.options.timeout;
         let is_unknown =
             || self.node.cache.bucket(&request.id.bucket).is_none_or(|cache| cache.source == Source::Unknown);
         while is_unknown() && request.options.timeout > reserved + SETTINGS_POLL_INTERVAL {
-            self.node.env.clock.sleep(SETTINGS_POLL_INTERVAL).await;
-            request.options.timeout -= SETTINGS_POLL_INTERVAL;
+            clock.sleep(SETTINGS_POLL_INTERVAL).await;
+            request.options.timeout = deadline.since(clock.now());
         }
     }
 
@@ -186,7 +191,16 @@ impl Requests {
         // In a linearizable bucket, this node may have made the earlier attempt itself.
         let is_first = request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);
         let result = if let Some(BucketKind::Mergeable(data_type)) = kind {
-            Box::pin(self.store.write_mergeable(data_type, request, first_attempt)).await
+            Box::pin(async {
+                let bytes = match &request.patch {
+                    Some(Patch::Update(update)) => update.size() as usize,
+                    _ => 0,
+                };
+                let memory = WriteMemory::of(&self.node.coordinator);
+                let _memory = memory.reserve_update(bytes, &mut request.options.timeout).await?;
+                self.store.write_mergeable(data_type, request, first_attempt).await
+            })
+            .await
         } else if request.is_update() {
             self.node.ensure_serving().and(Err(not_mergeable_error(&request.id)))
         } else if request.is_atomic() || needs_cached_entry || kind == Some(BucketKind::Linearizable) {

@@ -53,21 +53,18 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         return Err(not_linearizable_error(bucket));
     }
     request.check_expiries(|| atomic.node.peers.clock().now().estimate())?;
+    let mut timeout = request.timeout;
+    let first_attempt = retry::first_attempt(&atomic.node, request.retry_age, &mut timeout).await;
     let mut plan = TransactionPlan::new(
         &request,
         &atomic.catalog.rules_of(bucket),
         atomic.node.config.cluster.idempotency_window,
     )?
-    .with_first_attempt(retry::first_attempt(&atomic.node, request.retry_age));
+    .with_first_attempt(first_attempt);
     if atomic.node.env.buggify.injects(Bug::IgnoreReceipt) {
         plan = plan.without_receipt();
     }
-    let options = TransactionOptions {
-        timeout: request.timeout,
-        timing: Timing::Fixed,
-        durable: request.durable,
-        trace: request.trace,
-    };
+    let options = TransactionOptions { timeout, timing: Timing::Fixed, durable: request.durable, trace: request.trace };
     let body = WithinQuota::new(&atomic.node, &plan, atomic.node.usage.meter.reached_quota(bucket));
     let output = run(atomic, bucket, &body, options).await?;
     body.check()?;

@@ -4,6 +4,7 @@
 //! 2. Without a majority, the node keeps its verdict until its wall clock steps against its monotonic clock.
 //! 3. A node whose clock is not known to be right compares it with the peers whose clocks are.
 //! 4. If two clocks that count as right differ, one has moved without a step. Neither counts until a majority decides.
+//! 5. An operator may vouch for a clock that these rules do not contradict.
 #![allow(unreachable_pub, reason = "the module is private without the feature `unstable`")]
 
 use std::time::Duration;
@@ -73,6 +74,13 @@ impl ClockEvidence {
             ClockVerdict::Right => self.is_disputed().then_some(ClockVerdict::Disputed),
             ClockVerdict::Disputed => None,
         })
+    }
+
+    /// Returns whether an operator may declare the clock right.
+    #[must_use]
+    pub fn allows_vouching(&self) -> bool {
+        let stays_right = |held| matches!(self.judge(held), None | Some(ClockVerdict::Right));
+        stays_right(ClockVerdict::Unknown) && stays_right(ClockVerdict::Right)
     }
 
     pub(crate) fn by_majority(&self) -> Option<ClockVerdict> {

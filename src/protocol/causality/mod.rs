@@ -12,6 +12,7 @@
 
 mod actor;
 mod attempts;
+pub(crate) mod clock_steps;
 #[cfg(feature = "unstable")]
 pub mod clock_verdict;
 #[cfg(not(feature = "unstable"))]

@@ -69,9 +69,11 @@ impl RecentRequests {
         self.0.iter().filter(|recent| recent.id == request.id && recent.fingerprint == request.fingerprint)
     }
 
-    /// Returns the time up to which requests may have been evicted to stay within [`RECENT_MAX`].
-    pub(crate) fn evicted_until(&self) -> Option<Wall> {
-        self.0.iter().rev().nth(RECENT_MAX - 1).map(|oldest| oldest.dot.stamp.wall())
+    /// Returns the time up to which requests may have been evicted to stay within [`RECENT_MAX`], unless none with a
+    /// timestamp `above` can have been.
+    pub(crate) fn evicted_until(&self, above: Stamp) -> Option<Wall> {
+        let oldest = self.0.iter().rev().nth(RECENT_MAX - 1)?.dot.stamp;
+        (oldest > above).then_some(oldest.wall())
     }
 
     /// Wraps a list of requests, or returns `None` unless it is strictly sorted, oldest first.

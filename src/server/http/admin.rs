@@ -20,9 +20,10 @@ use crate::kv::admin::layouts::{
     SkipRequest,
 };
 use crate::kv::admin::{
-    DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members,
-    NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun,
-    SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WithDegraded, WorkerView, WorkersView,
+    ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
+    HintsWaited, LayoutAdmin, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView,
+    SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WithDegraded,
+    WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Wall;
@@ -82,7 +83,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         description: "Check that the node serves clients, the members that it can reach consider it up, and its \
             replicas count toward quorums. Needs no quorum. Returns 503 with the reason until then, and while the \
             node drains. Lines after `ok` list what would make requests fail if another node stopped, such as \
-            members that are down or have a full disk",
+            members that are down or have a full disk, and report a clock that is too uncertain for expiry",
         parameters: &["strict"],
         answers: &[ok(&[TEXT])],
         problems: &[&[of(ErrorCode::NotServing)]],
@@ -407,6 +408,18 @@ pub(super) const TABLE: &[Endpoint] = &[
         answers: &[ok(&[json_of::<DrainView>()])],
         serve: Some(|call| immediate(json(&call.api.node.set_draining(false)))),
         ..GET
+    },
+    Endpoint {
+        path: "/admin/clock/confirm",
+        id: "confirmClock",
+        description: "Vouch for this node's clock, so that it serves requests that involve an expiry without a majority \
+            of the members, until it restarts or the clock steps",
+        body: Some(json_of::<ClockConfirmation>()),
+        example: "{}",
+        answers: &[ok(&[json_of::<ConfirmedClock>()])],
+        problems: &[&[of(ErrorCode::NotServing), of(ErrorCode::ClockDrift)]],
+        serve: Some(|call| Box::pin(async { json(&call.api.node.confirm_clock(call.json_body().await?)?) })),
+        ..POST
     },
     Endpoint {
         path: "/admin/faults",

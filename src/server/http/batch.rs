@@ -54,6 +54,8 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
     let documents = parse_operations(&bytes, caller)?;
+    // The reservation now stands for the parsed operations.
+    drop(bytes);
     let retry_age = retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at)));
     let attempt = Attempt { key: key.as_deref(), retry_age, lookup: params::attempt_lookup(&parts.headers, None)? };
     let results =

@@ -215,6 +215,8 @@ const HEALTHY: &[Case] = &[
     expect_exit(0, "drain --node n3").before(&["drain --node n3 --undo"]),
     expect_exit(0, "drain --node n3 --undo"),
     expect_exit(2, "drain"),
+    expect_exit(0, "confirm-clock --node n3"),
+    expect_exit(2, "confirm-clock"),
     expect_exit(0, "bucket list"),
     expect_exit(0, "bucket set orders w=all ttl=7d")
         .before(&["bucket delete orders --yes"])

@@ -1,4 +1,4 @@
-//! The memory that a node with `node.memory=128MiB` uses for large responses and collections.
+//! The memory that a node with `node.memory=128MiB` uses for large responses, writes and collections.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 use super::{cluster, id, until};
 use crate::support::data::{read, write};
 use crate::support::ports::free_addresses;
-use crate::support::process::quorate;
+use crate::support::process::{quorate, stderr};
 use crate::support::redis::Connection;
 use crate::support::server::{Server, start_all};
 use crate::support::skip::skip;
@@ -162,8 +162,7 @@ async fn listings_with_values_fit_in_memory() {
 async fn cache_reads_fit_in_memory() {
     let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
     let server = &start(1, root.path()).await[0];
-    let mut command = quorate(["bucket", "set", "cities", "role=cache", "ttl=1h", "--timeout=20s", "--endpoint"]);
-    assert!(command.arg(format!("http://{}", server.client_address())).output().unwrap().status.success());
+    configure(server, &["role=cache", "ttl=1h"]);
     fill(server, 0..1).await;
     let accept = "accept: application/vnd.quorate.object+json\r\n";
     let reads = (0..CLIENTS).map(|_| request("GET", "/v1/kv/cities/k000000", accept, ""));
@@ -257,4 +256,67 @@ async fn bodies_with_millions_of_values_are_refused_before_they_are_parsed() {
         assert_eq!(stall(server, [request(method, target, "", &body)].into_iter())[0].1, 400, "{}", &body[..30]);
         assert!(peak_mib(server) < 100, "{}: {} MiB", &body[..30], peak_mib(server));
     }
+}
+
+fn configure(server: &Server, settings: &[&str]) {
+    let mut command = quorate(["bucket", "set", "cities", "--timeout=20s", "--endpoint"]);
+    let output = command.arg(format!("http://{}", server.client_address())).args(settings).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+}
+
+/// Returns the peak memory of a node that deletes a range of 40 values of 8 MB.
+async fn peak_of_range_delete(mode: &str) -> u64 {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let mut servers = start(1, root.path()).await;
+    configure(&servers[0], &[mode, "max_value=8MiB", "max_object=16MiB"]);
+    let client = servers[0].client();
+    for key in 0..40 {
+        client.put(id(key), vec![b'v'; 8 * SIZE].into(), write(Level::Quorum)).await.unwrap();
+    }
+    // The new process has a peak of its own.
+    servers[0].terminate();
+    start_all(&mut servers).await;
+
+    let url = format!("http://{}/v1/buckets/cities/keys?prefix=k&timeout=30s", servers[0].client_address());
+    let page = reqwest::Client::new().delete(url).send().await.unwrap().text().await.unwrap();
+    assert_eq!(page, r#"{"deleted":40,"cursor":null}"#);
+    println!("{mode}: {} MiB", peak_mib(&servers[0]));
+    peak_mib(&servers[0])
+}
+
+#[tokio::test]
+async fn range_delete_of_large_values_fits_in_memory() {
+    assert!(peak_of_range_delete("mode=siblings").await < 180);
+}
+
+/// Each promise stores the value again, which fills the write buffers as the puts did.
+#[tokio::test]
+async fn range_delete_in_a_linearizable_bucket_holds_few_values_at_once() {
+    assert!(peak_of_range_delete("mode=linearizable").await < 500);
+}
+
+#[tokio::test]
+async fn batches_of_large_patches_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let mut servers = small_nodes(1, root.path());
+    servers[0].set("node.memory", "256MiB");
+    start_all(&mut servers).await;
+    configure(&servers[0], &["mode=map"]);
+
+    let url = format!("http://{}/v1/batch?timeout=30s", servers[0].client_address());
+    let value = "v".repeat(900_000);
+    let send = async |batch: usize| {
+        let patch =
+            |key| format!(r#"{{"op":"patch","bucket":"cities","key":"{batch}.{key}","set":{{"f":"{value}"}}}}"#);
+        let body = format!(r#"{{"ops":[{}]}}"#, Vec::from_iter((0..4).map(patch)).join(","));
+        let response = reqwest::Client::new().post(&url).body(body).send().await.unwrap();
+        let status = response.status().as_u16();
+        response.bytes().await.unwrap();
+        status
+    };
+    let statuses = futures_util::future::join_all((0..30).map(send)).await;
+    let peak = peak_mib(&servers[0]);
+    println!("patches: {peak} MiB");
+    assert!(peak < 300, "{peak} MiB");
+    assert!(statuses.contains(&200) && statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
 }

@@ -1,16 +1,18 @@
 //! Creating a bucket hides no acknowledged write.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorate::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
 use quorate::kv::admin::{BucketAdmin as _, Precondition};
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome};
+use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome, WriteOptions};
 use serde_json::{Value, json};
 
 use super::{Bug, MS, bucket, create, has_key, hiding_settings, put, start};
 use crate::sloppy::{SECOND, kill_and_wait, sim};
-use crate::world::{World, is_message};
+use crate::world::{World, id, is_message};
 
 async fn until_created(world: &World) {
     while !world.cluster.node(0).unwrap().bucket(&bucket()).unwrap().configured {
@@ -202,4 +204,34 @@ fn many_buckets_are_created_at_once_beside_a_slow_or_dead_member() {
             assert_eq!(join_all((0..12).map(create)).await, vec![Ok(()); 12], "dead: {is_dead}");
         });
     }
+}
+
+#[test]
+fn busy_node_waits_for_the_settings_of_a_cache_no_longer_than_the_timeout() {
+    sim(1, |time| async move {
+        let world = &start(time, 3, None).await;
+        world.lose(|from, to, body| {
+            (from == 2 || to == 2) && matches!(body, RequestBody::Gossip(_) | RequestBody::Buckets(_))
+        });
+        world.configure(bucket().as_str(), json!({"role": "cache"})).await;
+        let run_rarely = async {
+            loop {
+                time.sleep(MS).await;
+                world.cluster.pause(2);
+                time.sleep(100 * MS).await;
+                world.cluster.resume(2);
+            }
+        };
+
+        let began = time.now();
+        let options = WriteOptions::default();
+        let kv = world.cluster.kv(2).unwrap();
+        let error = tokio::select! {
+            biased;
+            result = kv.put(id(bucket().as_str(), "k"), "v".into(), options.clone()) => result.unwrap_err(),
+            () = run_rarely => unreachable!("the node stays busy"),
+        };
+        let took = Duration::from_micros(time.now() - began);
+        assert!((options.timeout / 4..options.timeout).contains(&took), "after {took:?}: {error}");
+    });
 }

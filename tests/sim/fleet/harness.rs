@@ -82,7 +82,7 @@ pub(super) struct Process {
     pub(super) in_flight: AtomicUsize,
     /// Cancelled when the process crashes.
     pub(super) crashed: CancellationToken,
-    clock: Arc<SimClock>,
+    pub(super) clock: Arc<SimClock>,
     is_stopping: AtomicBool,
 }
 

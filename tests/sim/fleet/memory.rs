@@ -101,6 +101,25 @@ fn retry_of_a_write_whose_key_was_freed_early_is_refused() {
 }
 
 #[test]
+fn retries_succeed_after_fast_clocks_that_freed_a_key_early_were_corrected() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        let step_all = |by_ms| instances.iter().for_each(|instance| instance.clock.jump(by_ms));
+        step_all(3_600_000);
+        add_pressure(&instances[0]).await?;
+        let live = stored_keys(&instances[0]);
+        instances[0].store.ttl(SECOND).put("session", "value").await.map_err(|error| error.to_string())?;
+        fleet.until("the key is freed", || instances.iter().all(|instance| stored_keys(instance) == live)).await?;
+        step_all(-3_600_000);
+        fleet.time.sleep(10 * SECOND).await;
+
+        let options = WriteOptions { idempotency_key: Some("request".into()), ..WriteOptions::default() };
+        let put = WriteRequest::put(id("store", "new"), "value".to_owned()).with_options(options);
+        instances[1].node.submit(put.with_retry_age(SECOND)).await.map(drop).map_err(|error| error.to_string())
+    });
+}
+
+#[test]
 fn value_whose_ttl_was_shortened_is_freed_at_its_new_expiry() {
     assert_holds(small(), async |fleet| {
         let instances = fleet.found(3).await?;

@@ -10,7 +10,7 @@ use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
-use crate::dynamo::coordinator::read_memory::RecordPermit;
+use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
 use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};

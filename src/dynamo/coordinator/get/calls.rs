@@ -1,11 +1,12 @@
 //! A read's requests to the local replica and to peers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::read_memory::RecordPermit;
+use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::platform::env::BoxFuture;
@@ -65,7 +66,7 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
     let epoch = replica.epoch(place.partition);
     let (found, digest) = replica.read_cached_with_digest(place)?;
     let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
-    let memory = coordinator.inner.read_memory.try_keep(&found)?;
+    let memory = coordinator.inner.read_memory.local.try_keep(&found)?;
     let was_read = found.is_ok();
     match reply_of_read(found, digest) {
         // `load_local` reads an undecodable record again and quarantines it.
@@ -76,14 +77,14 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
 
 /// Reads the local copy after [`read_local`] could not.
 pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> BoxFuture<'static, Event> {
-    let replica = coordinator.inner.replica.clone();
-    let memory = coordinator.inner.read_memory.clone();
+    let inner = Arc::clone(&coordinator.inner);
     let place = located.place.clone();
     let validation = coordinator.validate_local_read(located);
     Box::pin(async move {
+        let replica = &inner.replica;
         let epoch = replica.epoch(place.partition);
         let (found, memory) = match validation {
-            Ok(()) => memory.load(|| replica.read_after_miss(place.clone())).await,
+            Ok(()) => inner.read_memory.local.load(|| replica.read_after_miss(place.clone())).await,
             Err(error) => (Err(error), RecordPermit::default()),
         };
         let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };

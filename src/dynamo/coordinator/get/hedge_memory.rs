@@ -8,7 +8,8 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::dynamo::coordinator::read_memory::{ASSUMED_BYTES, ReadMemory, SMALL_RECORD_BYTES};
+use crate::dynamo::coordinator::read_memory::ReadMemory;
+use crate::dynamo::coordinator::record_memory::{ASSUMED_BYTES, SMALL_RECORD_BYTES};
 use crate::platform::env::BoxFuture;
 use crate::protocol::quorum::ReplicaReply;
 
@@ -31,7 +32,7 @@ impl HedgeMemory {
     /// Returns whether the read may hedge now. Otherwise it may once [`Self::wait`] completes.
     pub(super) fn try_reserve(&mut self, memory: &ReadMemory) -> bool {
         if matches!(self, Self::Needed) {
-            let hedges = || Arc::clone(&memory.hedges);
+            let hedges = || Arc::clone(&memory.hedges.free);
             *self = match hedges().try_acquire_many_owned(RESERVED_BYTES) {
                 Ok(permit) => Self::Reserved { permit, used: 0 },
                 Err(_) => Self::Waiting(Box::pin(hedges().acquire_many_owned(RESERVED_BYTES).map(Result::ok))),

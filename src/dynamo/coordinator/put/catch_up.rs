@@ -7,9 +7,11 @@ use std::time::Duration;
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
+use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
+use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::{MergeCause, MergeRequest};
+use crate::dynamo::replica::{LocalRead, MergeCause, MergeRequest};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -17,7 +19,7 @@ use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_o
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, Release};
 use crate::protocol::types::retry::AttemptLookup;
-use crate::protocol::types::{Mono, Trace};
+use crate::protocol::types::{Mono, Trace, Wall};
 
 /// The state of the local copy of a counter, set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,20 @@ enum LocalCopy {
     Expired,
     /// Never written, or deleted.
     Absent,
+}
+
+impl LocalCopy {
+    fn of(found: LocalRead, now: Wall) -> Self {
+        let siblings = found.ok().flatten().and_then(|record| decode_head(&record).ok()).map(|head| head.siblings);
+        let siblings = siblings.unwrap_or_default();
+        if siblings.iter().any(|sibling| sibling.is_live(now)) {
+            Self::Live
+        } else if siblings.iter().any(|sibling| sibling.expires_at > Some(LONG_AGO)) {
+            Self::Expired
+        } else {
+            Self::Absent
+        }
+    }
 }
 
 /// Returns whether the coordinator must look for another attempt of a write on the other replicas.
@@ -64,13 +80,26 @@ pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
 }
 
 impl Coordinator {
-    /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
-    pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<(), Error> {
-        let needs_expiry =
-            located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
+    /// Brings the local copy up to date. For a counter, set or map, also reserves the memory to rebuild it.
+    pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<RecordPermit, Error> {
+        if located.kind().data_type().is_none() {
+            return self.fetch_missing(located, write, false).await.map(|()| RecordPermit::default());
+        }
+
+        let memory = WriteMemory::of(self);
+        let (found, permit) = match memory.try_load(&located.place) {
+            Some(loaded) => loaded,
+            None => memory.load(&located.place).await,
+        };
         // A copy that looks live may have missed a `ttl` that has already passed.
-        let is_missing = needs_expiry
-            && (self.inner.peers.has_incoming_hints() || self.local_copy(located).await != LocalCopy::Live);
+        let is_live = LocalCopy::of(found, self.inner.env.clock.wall()) == LocalCopy::Live;
+        let is_missing = (self.inner.peers.has_incoming_hints() || !is_live)
+            && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
+        self.fetch_missing(located, write, is_missing).await.map(|()| permit)
+    }
+
+    /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
+    async fn fetch_missing(&self, located: &ObjectRoute, write: &QuorumWrite, is_missing: bool) -> Result<(), Error> {
         let uses_expiry = write.extras.expiry != ExpiryChange::Replace;
         if !is_missing && !uses_expiry && !needs_lookup(&self.inner.layout_manager, located, write) {
             return Ok(());
@@ -98,17 +127,8 @@ impl Coordinator {
     }
 
     async fn local_copy(&self, located: &ObjectRoute) -> LocalCopy {
-        let record = self.inner.replica.read(located.place.clone()).await.ok().flatten();
-        let siblings = record.and_then(|record| decode_head(&record).ok()).map(|head| head.siblings);
-        let siblings = siblings.unwrap_or_default();
-        let now = self.inner.env.clock.wall();
-        if siblings.iter().any(|sibling| sibling.is_live(now)) {
-            LocalCopy::Live
-        } else if siblings.iter().any(|sibling| sibling.expires_at > Some(LONG_AGO)) {
-            LocalCopy::Expired
-        } else {
-            LocalCopy::Absent
-        }
+        let found = self.inner.replica.read(located.place.clone()).await;
+        LocalCopy::of(found, self.inner.env.clock.wall())
     }
 
     fn can_read_at(&self, located: &ObjectRoute, r: Level) -> bool {

@@ -10,6 +10,7 @@ mod replicate;
 mod send;
 mod task;
 mod unseen;
+mod witnesses;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +20,10 @@ use tokio::sync::oneshot;
 use self::catch_up::{needs_lookup, time_behind};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
+use super::clock_retry;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumWrite, WriteExtras, WritePlan};
+use super::record_memory::RecordPermit;
 use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
@@ -32,7 +35,7 @@ use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, ExpiryChange, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Mono, ObjectId, Wall};
+use crate::protocol::types::{ObjectId, Wall};
 
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
@@ -67,7 +70,7 @@ impl Coordinator {
             let wrote = self.route_write(id, located, &write, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
             // Boxed to keep the future small for writes that succeed.
-            if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
+            if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, &mut write)).await {
                 return permit.finish(Err(error));
             }
         }
@@ -79,13 +82,19 @@ impl Coordinator {
         error: &Error,
         snapshot: &LayoutSnapshot,
         floor_attempts: &mut u32,
-        deadline: Mono,
+        write: &mut QuorumWrite,
     ) -> bool {
+        let deadline = write.deadline;
         // A retry could apply the write twice.
         if error.outcome != Outcome::NotApplied {
             return false;
         }
         if self.wait_until_retryable(error, snapshot, floor_attempts, deadline).await {
+            return true;
+        }
+        if clock_retry::wait(self, error, write.timeout, deadline).await {
+            // By a time from before the step, an owner would take the write for late.
+            write.plan.payload.written_at = self.inner.peers.clock().now().estimate();
             return true;
         }
         withdrawal::wait_for_retry(self, error, deadline).await
@@ -110,7 +119,7 @@ impl Coordinator {
         let can_coordinate =
             accepts && self.is_synced_owner(&located) && self.inner.replica.identity().write_block_reason().is_none();
         if can_coordinate && !self.should_force_forward(&located) {
-            if self.inner.peers.up().rank(self.inner.me) == Rank::Degraded
+            if self.prefers_another_owner(&located, write)
                 && let Some(wrote) = Box::pin(forward_to_healthy_owner(self, &located, write)).await
             {
                 return wrote;
@@ -136,6 +145,15 @@ impl Coordinator {
             drop(guard);
             Box::pin(self.forward_write(&located, write)).await
         }
+    }
+
+    /// Returns whether this owner would be slow, or may lose the key before the write's second round while another keeps it.
+    fn prefers_another_owner(&self, located: &ObjectRoute, plan: &WritePlan) -> bool {
+        let me = self.inner.me;
+        let route = &located.route;
+        let stays = |owner| route.reads_from(owner) && !route.is_departing(owner);
+        self.inner.peers.up().rank(me) == Rank::Degraded
+            || route.is_departing(me) && plan.may_need_second_round(located.kind()) && located.stores().any(stays)
     }
 
     /// Returns whether another owner should coordinate a delete without a context. A node that is rejecting new values
@@ -186,7 +204,7 @@ impl Coordinator {
         let Acknowledged { wrote, unseen } = self.version_and_replicate(located, write, guard).await?;
         match unseen {
             None => Ok(wrote),
-            Some(unseen) => Box::pin(unseen.replace(wrote)).await,
+            Some(mut unseen) => Box::pin(unseen.replace(wrote)).await,
         }
     }
 
@@ -206,18 +224,19 @@ impl Coordinator {
             self.inner.peers.clock().settled(deadline.since(self.inner.env.clock.now())).await;
         }
         let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
+        let mut _memory = RecordPermit::default();
         if needs_lookup(&self.inner.layout_manager, &located, &write) || fallback_for.is_none() && depends_on_expiry {
             let caught_up = async {
                 match fallback_for {
                     None => self.catch_up(&located, &write).await,
                     Some(owner) => {
                         self.fetch_hints_for_deduplication(&located, owner, deadline).await;
-                        Ok(())
+                        Ok(RecordPermit::default())
                     }
                 }
             };
             match Box::pin(withdrawal.wait(caught_up, &Claim::default(), deadline)).await {
-                Ok(caught_up) => caught_up?,
+                Ok(caught_up) => _memory = caught_up?,
                 Err(Interrupted::Withdrawn(error)) => return Err(error),
                 // Version assignment reports the failure.
                 Err(Interrupted::TimedOut) => {}

@@ -5,7 +5,7 @@
 //!
 //! The second version must not erase a write that has replaced the first. In that case the coordinator asks those
 //! replicas which siblings they had before the first, and replaces only these. If a replica cannot tell, the coordinator
-//! waits for the doubtful siblings to be gone.
+//! asks [other owners](super::witnesses), or else waits for the doubtful siblings to be gone.
 //!
 //! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
 //! expiry or a delete. That round is an empty update, which adopts either.
@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 
 use super::task::WriteTask;
+use super::witnesses::Witnesses;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite, WriteExtras, WritePlan};
 use crate::dynamo::coordinator::predecessors::PredecessorQuery;
@@ -24,7 +25,7 @@ use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
-use crate::platform::transport::messages::{Read, ReplyBody, RequestBody, Write};
+use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{Dot, ExpiryChange, Object, Sibling, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
@@ -40,11 +41,34 @@ pub(super) struct Unseen {
     plan: WritePlan,
     keeps_expiry: bool,
     first: VersionedWrite,
+    /// The owners whose copies are compared.
     differing: Vec<StoreId>,
+    /// The owners that have failed to answer. The next attempt replaces them, if the others make a quorum.
+    unanswered: Vec<StoreId>,
     /// The siblings at the first sign that the write was replaced. They include every earlier write that is left.
     possibly_earlier: OnceLock<Vec<Dot>>,
     began: Mono,
     deadline: Mono,
+}
+
+/// The reason that an attempt at the second round has failed.
+struct Failure {
+    error: Error,
+    /// The owner that did not answer, if that is the cause.
+    owner: Option<StoreId>,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, owner: None }
+    }
+}
+
+impl Failure {
+    fn of_owner(located: &ObjectRoute, owner: StoreId, problem: &str) -> Self {
+        let error = Error::refused(ErrorCode::ReplicasFailed, format!("{} {problem}", located.name(owner)));
+        Self { error, owner: Some(owner) }
+    }
 }
 
 impl Unseen {
@@ -73,6 +97,7 @@ impl Unseen {
             keeps_expiry: task.expiry == ExpiryChange::Keep,
             first: first.clone(),
             differing: task.differing.clone(),
+            unanswered: Vec::new(),
             possibly_earlier: OnceLock::new(),
             began: task.began,
             deadline: task.deadline,
@@ -80,23 +105,27 @@ impl Unseen {
     }
 
     /// Returns the result of the second round, or `wrote` if the write needs none.
-    pub(super) async fn replace(&self, wrote: CoordinatedWrite) -> Result<CoordinatedWrite, Error> {
-        let env = &self.coordinator.inner.env;
+    pub(super) async fn replace(&mut self, wrote: CoordinatedWrite) -> Result<CoordinatedWrite, Error> {
+        let coordinator = self.coordinator.clone();
+        let env = &coordinator.inner.env;
         let mut attempt = 0;
         let cause = loop {
-            let error = match env.timeout(self.deadline.since(env.clock.now()), Box::pin(self.write_again())).await {
+            let time_left = self.deadline.since(env.clock.now());
+            let failure = match env.timeout(time_left, Box::pin(self.write_again())).await {
                 Ok(Ok(None)) => return Ok(wrote),
                 Ok(Ok(Some(again))) => return Ok(CoordinatedWrite { replayed: wrote.replayed, ..again }),
-                Ok(Err(error)) => error,
+                Ok(Err(failure)) => failure,
                 Err(_) => break "the timeout has passed".to_owned(),
             };
+
             let delay = BACKOFF.delay(attempt, env.entropy.u64());
-            if error.outcome != Outcome::NotApplied || env.clock.now() + delay >= self.deadline {
-                break error.detail;
+            if !self.may_recover_from(&failure) || env.clock.now() + delay >= self.deadline {
+                break failure.error.detail;
             }
             env.clock.sleep(delay).await;
             attempt += 1;
         };
+
         let detail = match self.located.kind().data_type() {
             Some(_) => format!("the update was stored, but the key may outlive its latest ttl: {cause}"),
             None => format!("the write was stored, but an earlier value may remain beside it: {cause}"),
@@ -104,18 +133,45 @@ impl Unseen {
         Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
     }
 
-    async fn write_again(&self) -> Result<Option<CoordinatedWrite>, Error> {
-        let coordinator = &self.coordinator;
+    fn witnesses<'a>(&'a self, located: &'a ObjectRoute) -> Witnesses<'a> {
+        let Self { coordinator, plan, first, deadline, .. } = self;
+        Witnesses { coordinator, located, plan, dot: first.dot, deadline: *deadline }
+    }
+
+    /// Returns whether another attempt may succeed, and records the owner that it should do without.
+    fn may_recover_from(&mut self, failure: &Failure) -> bool {
+        let may_repeat = failure.error.outcome == Outcome::NotApplied;
+        let Some(owner) = failure.owner.filter(|owner| *owner != self.coordinator.inner.me) else { return may_repeat };
+        let Ok(located) = self.coordinator.locate(&self.located.id) else { return false };
+
+        self.unanswered.push(owner);
+        if self.witnesses(&located).have_quorum_without(&self.unanswered) {
+            return true;
+        }
+        self.unanswered.clear();
+        may_repeat && self.witnesses(&located).have_quorum_without(&[])
+    }
+
+    async fn write_again(&mut self) -> Result<Option<CoordinatedWrite>, Failure> {
+        let coordinator = &self.coordinator.clone();
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = coordinator.inner.layout_manager.in_flight().take();
         let located = coordinator.locate(&self.located.id)?.with_trace(self.plan.trace);
         if located.generation != self.located.generation {
             // A node that has not learned of that yet still returns the earlier value.
-            return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, "the bucket was emptied meanwhile"));
+            return Err(
+                Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, "the bucket was emptied meanwhile").into()
+            );
         }
         if !coordinator.is_synced_owner(&located) {
-            return Err(Error::refused(ErrorCode::NotServing, "the coordinator no longer has the key"));
+            return Err(Error::refused(ErrorCode::NotServing, "the coordinator no longer has the key").into());
         }
+        if self.differing.iter().any(|owner| self.unanswered.contains(owner))
+            && let Some(substitutes) = self.witnesses(&located).substitutes(&self.unanswered).await
+        {
+            self.differing = substitutes;
+        }
+
         let mut merged = self.first.object.clone();
         let copies = try_join_all(self.differing.iter().map(|owner| self.fetch(&located, *owner))).await?;
         for copy in &copies {
@@ -154,7 +210,7 @@ impl Unseen {
     }
 
     /// Returns whether the first version has siblings to replace. Fails if that could erase a later write.
-    async fn needs_second_version(&self, located: &ObjectRoute, merged: &Object) -> Result<bool, Error> {
+    async fn needs_second_version(&self, located: &ObjectRoute, merged: &Object) -> Result<bool, Failure> {
         let others = self.other_siblings(merged);
         // The first attempt may have succeeded long ago.
         if self.first.replayed && others.iter().any(|other| other.stamp >= self.first.dot.stamp) {
@@ -164,7 +220,7 @@ impl Unseen {
     }
 
     /// Returns the context of the siblings that came before the first version, which another write has replaced.
-    async fn earlier_siblings(&self, located: &ObjectRoute, merged: &Object) -> Result<VersionVector, Error> {
+    async fn earlier_siblings(&self, located: &ObjectRoute, merged: &Object) -> Result<VersionVector, Failure> {
         let write = self.first.dot;
         // A version that has replaced this write has a later timestamp. So may an earlier write from a node whose
         // timestamps lead, but not as the only sibling.
@@ -182,7 +238,7 @@ impl Unseen {
     ///
     /// A replay fails if there are any. The replica may have received the first attempt after that had succeeded, and so
     /// after a later write.
-    async fn predecessors_among(&self, located: &ObjectRoute, siblings: Vec<Dot>) -> Result<VersionVector, Error> {
+    async fn predecessors_among(&self, located: &ObjectRoute, siblings: Vec<Dot>) -> Result<VersionVector, Failure> {
         let Self { ref coordinator, ref first, began, deadline, .. } = *self;
         let query = PredecessorQuery { coordinator, located, write: first, began, deadline };
         // The siblings that a replay finds may be old, so it does not wait for them to be replaced.
@@ -190,51 +246,42 @@ impl Unseen {
         let conflict = || Error::new(ErrorCode::WriteTimeout, outcome, "another request has also written the key");
         let mut context = VersionVector::new();
         for &owner in &self.differing {
-            context.join(&query.send(owner).await.ok_or_else(conflict)?);
+            let known = self.witnesses(located).ask(owner, query.send(owner)).await;
+            context.join(&known.ok_or_else(|| Failure { error: conflict(), owner: Some(owner) })?);
         }
         let predecessors: VersionVector = siblings.into_iter().filter(|sibling| context.covers(*sibling)).collect();
-        if first.replayed && !predecessors.is_empty() { Err(conflict()) } else { Ok(predecessors) }
+        if first.replayed && !predecessors.is_empty() { Err(conflict().into()) } else { Ok(predecessors) }
     }
 
     /// Sends the local copy to each differing owner that still has a sibling which another write has replaced. That
     /// write may never reach it.
-    async fn repair(&self, located: &ObjectRoute, merged: &Object, copies: &[Object]) -> Result<(), Error> {
+    async fn repair(&self, located: &ObjectRoute, merged: &Object, copies: &[Object]) -> Result<(), Failure> {
         let inner = &self.coordinator.inner;
         for (&owner, copy) in self.differing.iter().zip(copies) {
             if owner == inner.me || !self.other_siblings(copy).into_iter().any(|dot| merged.has_replaced(dot)) {
                 continue;
             }
-            let failed =
-                || Error::refused(ErrorCode::ReplicasFailed, format!("{} was not repaired", located.name(owner)));
-            let local = self.coordinator.reread_for_resend(&located.place, self.first.dot).await;
-            let (record, Epoch(epoch)) = local.ok_or_else(failed)?;
-            let write = Write { target: located.target(), record, epoch, flush: self.plan.durable > 0, repair: true };
-            let budget = self.deadline.since(inner.env.clock.now());
-            let peers = inner.peers.traced(located.trace);
-            let call =
-                peers.call_in(owner, RequestBody::Write(write), located.version(), located.older_versions(), budget);
-            if !matches!(call.await.map(|reply| reply.into_body()), Ok(Some(ReplyBody::Written(_)))) {
-                return Err(failed());
-            }
+            let witnesses = self.witnesses(located);
+            let repaired = witnesses.ask(owner, witnesses.send_local_copy(owner)).await;
+            repaired.ok_or_else(|| Failure::of_owner(located, owner, "was not repaired"))?;
         }
         Ok(())
     }
 
     /// Merges an owner's copy into the local one, and returns it.
-    async fn fetch(&self, located: &ObjectRoute, owner: StoreId) -> Result<Object, Error> {
+    async fn fetch(&self, located: &ObjectRoute, owner: StoreId) -> Result<Object, Failure> {
         let inner = &self.coordinator.inner;
-        let failed =
-            || Error::refused(ErrorCode::ReplicasFailed, format!("{} did not send its copy", located.name(owner)));
+        let failed = || Failure::of_owner(located, owner, "did not send its copy");
         if owner == inner.me {
             let record = inner.replica.read(located.place.clone()).await.ok().flatten();
             return record.and_then(|record| decode_object(record).ok()).ok_or_else(failed);
         }
         let read = RequestBody::Read(Read::for_recovery(located.target(), None));
         let budget = self.deadline.since(inner.env.clock.now());
-        let reply = inner.peers.traced(located.trace).call(owner, read, located.version(), budget).await;
-        let copy = match reply.map(|reply| reply.into_body()) {
-            Ok(Some(ReplyBody::Copy(copy))) => copy,
-            Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
+        let call = inner.peers.traced(located.trace).call(owner, read, located.version(), budget);
+        let copy = match self.witnesses(located).ask(owner, async { call.await.ok()?.into_body() }).await {
+            Some(ReplyBody::Copy(copy)) => copy,
+            Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why()) => {
                 self.coordinator.sync_layouts_with(owner).await;
                 return Err(failed());
             }

@@ -101,6 +101,7 @@ impl Shard {
         take_claim()?;
         if !minted.replayed {
             self.conflicts.record(&request.place.stored, &entry.object, &minted.object, || self.env.clock.now());
+            self.leads.record(&request.place.stored, &entry.object, &minted.object);
             self.store_write(entry, &minted, request);
         }
         Ok(minted)
@@ -160,6 +161,10 @@ impl Shard {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
         let first_attempt = first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
+        let below_attempts = match first_attempt {
+            Some(first) if on_hint.is_none() => self.leads.below_attempts(&place.stored, local, first),
+            _ => Stamp::default(),
+        };
         if let Some((id, fingerprint)) = write.request {
             // Allow for the clock drift of the node that handled the original request.
             let window = rules.idempotency_window + self.drift;
@@ -169,8 +174,12 @@ impl Shard {
             // An update has its own log, in which the first attempt may yet be found.
             if let Some(first) = first_attempt.filter(|_| Command::data_type_of(&write.payload).is_none()) {
                 // Requests are trimmed by the newest timestamp, which can be ahead of the clock.
-                let now = self.env.clock.wall().max(local.greatest_stamp().unwrap_or_default().wall());
-                if first.may_be_forgotten(now, rules.idempotency_window, local.recent().evicted_until()) {
+                let newest = local.greatest_stamp().unwrap_or_default().wall();
+                let may_be_trimmed = first.0.max(below_attempts.wall()) + rules.idempotency_window <= newest;
+                let evicted_until = local.recent().evicted_until(below_attempts);
+                if may_be_trimmed
+                    || first.may_be_forgotten(self.env.clock.wall(), rules.idempotency_window, evicted_until)
+                {
                     return Err(WriteFailure::Rejected(Rejection::RetryTooOld));
                 }
             }
@@ -204,16 +213,18 @@ impl Shard {
             return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
         }
         let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
-        // After a restart the node's clock leads the wall clock, which would let this write win against later ones. An
-        // owner needs no lead, because its earlier dots for the key are in the object or below the watermark (I-MINT).
+        // After a restart the node's clock leads the wall clock, which would let this write win against later ones, or
+        // make the key's requests look newer than any retry. An owner needs no lead, because its earlier dots for the key
+        // are in the object or below the watermark (I-MINT).
         let is_ordered_by_time = rules.last_write_wins || Command::data_type_of(&write.payload).is_some();
-        let avoids_lead = is_ordered_by_time && on_hint.is_none() && reading.wall() > wall;
+        let has_requests = write.request.is_some() || !local.recent().as_slice().is_empty();
+        let avoids_lead = (is_ordered_by_time || has_requests) && on_hint.is_none() && reading.wall() > wall;
         let reading = if avoids_lead { Stamp::at(wall) } else { reading };
         if let Some(command) = Command::of(&write.payload) {
             let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
             let stamp = reading.max(minter.floor.next());
             let idempotency_window = rules.idempotency_window + self.drift;
-            let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt };
+            let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt, below_attempts };
             return self.apply_update(local, request, &command, writer);
         }
         // Expired values are invisible to readers, so do not keep them as siblings. That also replaces their touched

@@ -4,6 +4,7 @@ mod bucket_names;
 pub(super) mod claim;
 pub(super) mod client_write;
 pub(super) mod conflict_log;
+pub(super) mod lead_log;
 pub(super) mod list;
 pub(super) mod mergeable;
 pub(super) mod queue_memory;

@@ -42,6 +42,11 @@ impl Pressure {
         self.forgotten_until.fetch_max(time.0, Ordering::AcqRel);
     }
 
+    /// Takes back a time in the future, which a fast clock has left. The removed writes all happened before `now`.
+    pub(crate) fn limit_to(&self, now: Wall) {
+        self.forgotten_until.fetch_min(now.0, Ordering::AcqRel);
+    }
+
     /// Dates a first attempt back before any idempotency window, if its key may have been removed since.
     pub(crate) fn backdate(&self, first: FirstAttempt) -> FirstAttempt {
         if first.0 <= self.forgotten_until() { FirstAttempt(Wall(0)) } else { first }

@@ -50,6 +50,8 @@ pub(crate) struct Writer {
     pub(crate) idempotency_window: Duration,
     /// Set if another attempt of the update may have been applied.
     pub(crate) first_attempt: Option<FirstAttempt>,
+    /// A timestamp below that of any such attempt.
+    pub(crate) below_attempts: Stamp,
 }
 
 /// The result of an update that was not rejected.
@@ -128,7 +130,11 @@ impl Command {
             return if is_retry { Ok(Applied::Replayed(state.newest.0)) } else { Err(Rejection::KeyReused) };
         }
         if let Some(first) = writer.first_attempt
-            && first.may_be_forgotten(writer.now, writer.idempotency_window, state.ledger.evicted_until())
+            && first.may_be_forgotten(
+                writer.now,
+                writer.idempotency_window,
+                state.ledger.evicted_until(writer.below_attempts),
+            )
         {
             return Err(Rejection::RetryTooOld);
         }

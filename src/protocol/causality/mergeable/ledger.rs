@@ -117,9 +117,11 @@ impl Ledger {
         self.log.iter().filter_map(|item| item.request).filter(move |request| request.id == id)
     }
 
-    /// Returns the time up to which items may have been evicted to stay within [`LOG_ITEMS`].
-    pub(super) fn evicted_until(&self) -> Option<Wall> {
-        self.log.iter().rev().nth(LOG_ITEMS - 1).map(|oldest| oldest.stamp.wall())
+    /// Returns the time up to which items may have been evicted to stay within [`LOG_ITEMS`], unless none with a
+    /// timestamp `above` can have been.
+    pub(super) fn evicted_until(&self, above: Stamp) -> Option<Wall> {
+        let oldest = self.log.iter().rev().nth(LOG_ITEMS - 1)?.stamp;
+        (oldest > above).then_some(oldest.wall())
     }
 
     /// Appends an item, which must be newer than all others.

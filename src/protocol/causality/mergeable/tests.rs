@@ -66,8 +66,14 @@ impl Replica {
             payload,
         };
         let idempotency_window = Duration::from_secs(600);
-        let writer =
-            Writer { actor: ActorId(self.actor), stamp: Stamp::at(now), now, idempotency_window, first_attempt: None };
+        let writer = Writer {
+            actor: ActorId(self.actor),
+            stamp: Stamp::at(now),
+            now,
+            idempotency_window,
+            first_attempt: None,
+            below_attempts: Stamp(0),
+        };
         match Command::of(&write.payload).unwrap()?.apply(&self.object, &write, writer)? {
             Applied::Written(minted) => self.object = decode_object(encode_object(&minted.object))?,
             Applied::Replayed(_) => return Ok(false),

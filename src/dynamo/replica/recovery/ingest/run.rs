@@ -293,6 +293,7 @@ impl Run {
         let partition = self.partition;
         let mut changes = Changes::new(shard, Batch::new());
         intent.remove(&mut changes.batch);
+        shard.leads.restart();
         let mut merged = BTreeMap::new();
         // These leave the census first, because both copies of a key can have the same row.
         for Conflict { stored, local: Version { mut object, element }, mut ingested } in conflicts {

@@ -1,0 +1,87 @@
+//! The owners whose copies the second round of a write compares, and their substitutes (I-REPLACE).
+//!
+//! Any quorum of owners has every earlier write. So if one that has acknowledged the first round cannot be asked, the
+//! coordinator sends its copy to the others, and compares the copies of the first quorum that stores it.
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use crate::dynamo::coordinator::object_route::ObjectRoute;
+use crate::dynamo::coordinator::operation::WritePlan;
+use crate::dynamo::coordinator::state::Coordinator;
+use crate::dynamo::peers::Silence;
+use crate::platform::transport::messages::{ReplyBody, RequestBody, Write};
+use crate::protocol::causality::Dot;
+use crate::protocol::gc::Epoch;
+use crate::protocol::types::{Mono, StoreId};
+
+/// The owners of a key that this node has written.
+#[derive(Clone, Copy)]
+pub(super) struct Witnesses<'a> {
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) located: &'a ObjectRoute,
+    pub(super) plan: &'a WritePlan,
+    /// The version of the first round.
+    pub(super) dot: Dot,
+    pub(super) deadline: Mono,
+}
+
+impl Witnesses<'_> {
+    fn is_quorum(self, counts: impl Fn(StoreId) -> bool) -> bool {
+        let requirement = self.coordinator.write_requirement(self.located, self.plan.w);
+        requirement.is_ok_and(|requirement| requirement.feasible(counts).is_ok())
+    }
+
+    fn is_up(self, owner: StoreId) -> bool {
+        let inner = &self.coordinator.inner;
+        owner == inner.me || inner.peers.up().is_up(owner)
+    }
+
+    /// Returns whether the owners that are up make a quorum without the `excluded` ones.
+    pub(super) fn have_quorum_without(self, excluded: &[StoreId]) -> bool {
+        self.is_quorum(|owner| self.is_up(owner) && !excluded.contains(&owner))
+    }
+
+    /// Waits for a request to `owner`. Gives up once that is down, or once it is silent if others can take its place.
+    pub(super) async fn ask<T>(self, owner: StoreId, request: impl Future<Output = Option<T>>) -> Option<T> {
+        let inner = &self.coordinator.inner;
+        if owner == inner.me {
+            return request.await;
+        }
+
+        let silence = Silence(&inner.peers);
+        tokio::select! {
+            biased;
+            reply = request => reply,
+            () = silence.until_down(owner) => None,
+            () = silence.until_silent(owner), if self.have_quorum_without(&[owner]) => None,
+        }
+    }
+
+    /// Sends the local copy, which has the write or a successor, to another owner. Returns `None` unless that stores it.
+    pub(super) async fn send_local_copy(self, owner: StoreId) -> Option<()> {
+        let Self { coordinator, located, plan, dot, deadline } = self;
+        let inner = &coordinator.inner;
+        let (record, Epoch(epoch)) = coordinator.reread_for_resend(&located.place, dot).await?;
+        let write = Write { target: located.target(), record, epoch, flush: plan.durable > 0, repair: true };
+
+        let budget = deadline.since(inner.env.clock.now());
+        let peers = inner.peers.traced(located.trace);
+        let call = peers.call_in(owner, RequestBody::Write(write), located.version(), located.older_versions(), budget);
+        matches!(call.await.ok()?.into_body(), Some(ReplyBody::Written(_))).then_some(())
+    }
+
+    /// Returns a quorum without the `excluded` owners, whose members all have the write.
+    pub(super) async fn substitutes(self, excluded: &[StoreId]) -> Option<Vec<StoreId>> {
+        let me = self.coordinator.inner.me;
+        let is_candidate = |owner: &StoreId| *owner != me && self.is_up(*owner) && !excluded.contains(owner);
+        let send = |owner| async move { self.send_local_copy(owner).await.map(|()| owner) };
+        let mut sends: FuturesUnordered<_> = self.located.stores().filter(is_candidate).map(send).collect();
+
+        let mut quorum = vec![me];
+        while !self.is_quorum(|owner| quorum.contains(&owner)) {
+            quorum.extend(sends.next().await?);
+        }
+        Some(quorum)
+    }
+}
