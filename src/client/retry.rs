@@ -81,11 +81,15 @@ impl Retry {
         self.unknown |= error.outcome == Outcome::Unknown;
         self.may_have_applied |= error.outcome != Outcome::NotApplied;
         let again = transient && harmless && self.attempts < self.max_attempts;
-        self.last = Some(error);
+        // An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
+        let lacks_quorum = self.last.as_ref().is_some_and(|last| last.code == ErrorCode::QuorumUnavailable);
+        if error.code != ErrorCode::Unreachable || !lacks_quorum {
+            self.last = Some(error);
+        }
         if again { RetryDecision::Again } else { RetryDecision::GiveUp(self.final_error()) }
     }
 
-    /// Returns the last error, with outcome `Unknown` if any attempt had that outcome.
+    /// Returns the last telling error, with outcome `Unknown` if any attempt had that outcome.
     pub(super) fn final_error(&mut self) -> Error {
         let nothing = || Error::refused(ErrorCode::Unreachable, "the request was not attempted");
         let mut error = self.last.take().unwrap_or_else(nothing);
@@ -193,6 +197,14 @@ mod tests {
             let refused = rejected(ErrorCode::QuorumUnavailable, Outcome::NotApplied);
             assert_eq!(gives_up(Retry::new(safe, 8).on_failure(refused)), None);
         }
+    }
+
+    #[test]
+    fn endpoint_that_is_down_does_not_hide_missing_replicas() {
+        let mut retry = Retry::new(true, 2);
+        assert_eq!(gives_up(retry.on_failure(rejected(ErrorCode::QuorumUnavailable, Outcome::NotApplied))), None);
+        let reported = gives_up(retry.on_failure(Failure::NotSent(Error::refused(ErrorCode::Unreachable, ""))));
+        assert_eq!(reported, Some((ErrorCode::QuorumUnavailable, Outcome::NotApplied)));
     }
 
     #[test]

@@ -278,3 +278,12 @@ def test_a_batch_fits_the_default_size_limit_of_nginx_and_a_refusal_names_it():
         results = client.bucket("b").batch([Put(str(index), bytes(300_000), blind=True) for index in range(7)])
     assert max(len(request.body) for request in requests) <= 1 << 20
     assert all("client_max_body_size" in str(result) for result in results)
+
+
+def test_an_endpoint_that_is_down_does_not_hide_missing_replicas():
+    with socket.socket() as closed, proxy(lambda _: problem(503, "quorum_unavailable", "not_applied")) as (url, _):
+        closed.bind(("127.0.0.1", 0))
+        down = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        with Client([url, down], max_attempts=2, timeout=60) as client, pytest.raises(NotAppliedError) as raised:
+            client.bucket("b").get("k")
+    assert raised.value.code is ErrorCode.QUORUM_UNAVAILABLE

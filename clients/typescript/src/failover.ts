@@ -112,6 +112,7 @@ export class Nodes {
     const firstAttemptAt = request.firstAttemptAt ?? Date.now();
     const began = performance.now() - Math.max(Date.now() - firstAttemptAt, 0);
     let mayApply = false;
+    let reported: Failure | undefined;
     for (let attempts = 1, rateLimited = 0; ; attempts++) {
       const [node, started] = [queue[0]!, performance.now()];
       const canFailOver = attempts < count && attempts < this.maxAttempts;
@@ -129,6 +130,9 @@ export class Nodes {
       // The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
       mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
 
+      // An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
+      if (failure.code !== 'unreachable' || reported?.code !== 'quorum_unavailable') reported = failure;
+
       const now = performance.now();
       deadline += Math.min(request.waitMs ?? 0, now - started);
       if (failure.code === 'rate_limited') {
@@ -145,7 +149,7 @@ export class Nodes {
       const hasTriedEnough = request.isOptional && lacksReplicas(failure.code) && attempts >= count;
       const isLast = hasTriedEnough || attempts >= this.maxAttempts;
       if (!isTransient(failure) || isLast || Math.max(now, readyAt) >= deadline) {
-        return { failure: { ...failure, mayApply, firstAttemptAt } };
+        return { failure: { ...reported, mayApply, firstAttemptAt } };
       }
       // A timer can fire slightly early.
       while (performance.now() < readyAt) await sleep(readyAt - performance.now(), options.signal);

@@ -261,3 +261,16 @@ test('a batch fits the default size limit of nginx, and a refusal names it', asy
   assert.ok(requests.every(({ body }) => new Blob([body as string]).size <= 1 << 20));
   assert.ok(results.every((result) => result instanceof Error && result.message.includes('client_max_body_size')));
 });
+
+test('an endpoint that is down does not hide missing replicas', async () => {
+  let attempts = 0;
+  const { client } = intercept(
+    () => {
+      if (attempts++ > 0) throw new TypeError('fetch failed', { cause: { code: 'ECONNREFUSED' } });
+      return problem(503, 'quorum_unavailable', 'not_applied');
+    },
+    { maxAttempts: 2 },
+  );
+  const error = await failure<RequestError>(client.bucket('b', text).get('k'), NotAppliedError);
+  assert.deepEqual([attempts, error.code], [2, 'quorum_unavailable']);
+});

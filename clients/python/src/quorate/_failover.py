@@ -117,6 +117,7 @@ class Nodes:
         count, node = len(self._endpoints), self._preferred
         ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
         attempts, rate_limited, may_apply = 0, 0, False
+        reported: Failure | None = None
         while True:
             attempts += 1
             started = time.monotonic()
@@ -138,6 +139,11 @@ class Nodes:
             # The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
             may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
 
+            # An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
+            says_less = failure.code is ErrorCode.UNREACHABLE
+            if reported is None or not (says_less and reported.code is ErrorCode.QUORUM_UNAVAILABLE):
+                reported = failure
+
             now = time.monotonic()
             deadline += min(request.wait, now - started)
             if failure.code is ErrorCode.RATE_LIMITED:
@@ -155,7 +161,7 @@ class Nodes:
             limit_of_attempts = count if request.is_optional and failure.code in LACKS_REPLICAS else self.max_attempts
             is_last = attempts >= min(limit_of_attempts, self.max_attempts)
             if not failure.is_transient or is_last or max(now, ready_at[node]) >= deadline:
-                raise failure.error(
+                raise reported.error(
                     may_apply=may_apply,
                     idempotency_key=request.idempotency_key,
                     context=request.headers.get("quorate-context"),
