@@ -218,9 +218,16 @@ fn bucket_that_is_created_after_a_loss_is_open_unless_its_name_was_used() {
             let instances = fleet.found(size).await?;
             let (crashed, survivors) = instances.split_at(2);
             write_keys(&survivors[0], "before", Level::All).await?;
-            // This write leaves no key, as if all its replicas were lost.
-            let used = crashed[0].node.open_bucket("used").unwrap().level(Level::Count(9));
-            ensure!(used.put("key", "value").await.is_err(), "a write has reached nine replicas");
+            // Only the members that crash get these keys.
+            for worker in ["hints", "anti-entropy"] {
+                instances.iter().for_each(|instance| instance.pause_worker(worker));
+            }
+            fleet.isolate(crashed);
+            fleet.time.sleep(2 * SECOND).await;
+            let used = crashed[0].node.open_bucket("used").unwrap().level(Level::One).timeout(SECOND);
+            let writes = join_all((0..8).map(async |key| used.put(&key.to_string(), "value").await)).await;
+            ensure!(writes.iter().any(Result::is_ok), "the writes gave {writes:?}");
+            fleet.heal();
             fleet.time.sleep(2 * SECOND).await;
             crash_and_restart(fleet, crashed, HOME, Restart::Elsewhere).await;
             fleet.settle().await?;

@@ -98,6 +98,10 @@ impl Undo {
         target.remove_expired(now);
 
         let Some(last) = later.iter().rfind(|event| event.time.overlaps(self.period)) else {
+            // A change soon after the period may stand for one inside it too.
+            if later.first().is_some_and(|event| event.unchanged_until <= self.period.to) {
+                return Ok((history.newest.values != target.values).then_some((Verdict::ChangedSince, target)));
+            }
             // The user may have meant a change that is just before the period.
             let is_recent = later.is_empty() && earlier.last().is_some_and(|event| event.unchanged_until > Wall(0));
             return Ok(is_recent.then_some((Verdict::ChangedBefore, target)));

@@ -134,6 +134,7 @@ async fn only_deleted_keys_come_back_with_their_newest_value_in_every_mode() {
         model.keys.insert("deleted".to_owned(), newest);
     }
     let options = format!("--only-deleted --from {from} --to {}", mark_time().await);
+    wait_for_points(&store, &mut followers).await;
 
     for model in &mut models {
         model.write(&cluster, "recreated", 3).await;
