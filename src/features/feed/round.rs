@@ -68,6 +68,16 @@ impl Placement<'_> {
         })
     }
 
+    /// Returns whether every live layout gives the bucket the same feed and owners, so that no change concerns it.
+    fn is_settled(&self) -> bool {
+        let Some((newest, older)) = self.snapshot.chain.live().split_last() else { return false };
+        let owners = |layout, partition| BTreeSet::from_iter(self.owners_in(layout, partition));
+        older.iter().all(|layout| {
+            layout.settings(self.bucket).feed() == newest.settings(self.bucket).feed()
+                && self.partitions().all(|partition| owners(layout, partition) == owners(newest, partition))
+        })
+    }
+
     /// Returns whether `store` has entries that must wait for the layout change, because a read could use only owners
     /// that are giving up the partition.
     pub(super) fn is_deferred(&self, store: StoreId, partition: PartitionId) -> bool {
@@ -236,9 +246,7 @@ impl<'a> Round<'a> {
         {
             return true;
         }
-        has_majority
-            && self.placement.snapshot.chain.live().len() == 1
-            && self.placement.has_majority(|store| stores.contains(&store))
+        has_majority && self.placement.is_settled() && self.placement.has_majority(|store| stores.contains(&store))
     }
 
     /// Returns the head of each log that was read.
