@@ -43,7 +43,11 @@ spec:
               command:
                 - sh
                 - -c
-                - quorate backup create "$BACKUP_URL" && quorate backup prune "$BACKUP_URL" --keep 7
+                # The shell must pass SIGTERM on, so that `create` removes its snapshot from the members.
+                - |
+                  trap 'kill -TERM $!; wait; exit 143' TERM
+                  quorate backup create "$BACKUP_URL" &
+                  wait $! && exec quorate backup prune "$BACKUP_URL" --keep 7
               envFrom:
                 - secretRef:
                     name: quorate-backup
