@@ -4,6 +4,7 @@ import { bytes, count, latency, number, percent } from '../lib/format.js';
 import { sum } from '../lib/rates.js';
 import { link } from '../lib/route.js';
 import { html } from '../lib/ui.js';
+import { Archives } from '../parts/archives.js';
 import { Empty, Loaded } from '../parts/basics.js';
 import { Chart } from '../parts/chart.js';
 import { Nodes } from '../parts/nodes.js';
@@ -37,6 +38,7 @@ export function OverviewPage({ cluster, access }) {
         <${Chart} history=${history} note=${samplingNote(reports, history)} ...${STALENESS} />
       </div>`}
       <${Nodes} cluster=${cluster} />
+      <${Archives} archives=${status.archives} />
     `}
   <//>`;
 }

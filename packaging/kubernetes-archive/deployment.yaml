@@ -1,5 +1,5 @@
-# Archives the changes of one bucket (docs/guides/point-in-time.md). Replace `orders` with its name, create the secret
-# quorate-backup as ../kubernetes-backup/cronjob.yaml shows, and run:
+# Archives the changes of one bucket (docs/guides/point-in-time.md). Replace `orders` with its name, or `--bucket=orders`
+# with `--all-buckets`. Create the secret quorate-backup as ../kubernetes-backup/cronjob.yaml shows, and run:
 #
 #   kubectl -n quorate apply -k packaging/kubernetes-archive
 #

@@ -1,12 +1,15 @@
 //! The requests of `quorate backup`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use percent_encoding::utf8_percent_encode;
 use reqwest::Method;
 
 use super::attempt::Request;
-use super::{Client, MAX_TIMEOUT, PATH_SEGMENT_ESCAPES, Route, decode_json};
+use super::{Client, MAX_TIMEOUT, PATH_SEGMENT_ESCAPES, Route, buckets, decode_json};
 use crate::kv::Error;
+use crate::kv::admin::archives::ArchiveReport;
 use crate::kv::admin::backups::{CompletionDocument, PagesDocument, PagesOutcome, PartDocument};
 use crate::kv::admin::{SnapshotBegun, SnapshotRequest};
 use crate::protocol::types::Bucket;
@@ -44,6 +47,22 @@ impl Client {
         let mut request = self.admin_request(Method::POST, "/admin/backups/completed")?;
         request.json(serde_json::to_vec(&CompletionDocument { began: began.to_owned() }).unwrap_or_default());
         self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await.map(drop)
+    }
+
+    pub(crate) async fn report_archive(
+        &self,
+        bucket: &Bucket,
+        report: &ArchiveReport,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let mut request = Request::new(Method::POST, (buckets::path(bucket, "/archive")?, Vec::new()));
+        request.json(serde_json::to_vec(report).unwrap_or_default());
+        self.execute(Route::AnyNode, request, timeout, true, false).await.map(drop)
+    }
+
+    pub(crate) async fn forget_archive(&self, bucket: &Bucket, timeout: Duration) -> Result<(), Error> {
+        let request = Request::new(Method::DELETE, (buckets::path(bucket, "/archive")?, Vec::new()));
+        self.execute(Route::AnyNode, request, timeout, true, false).await.map(drop)
     }
 
     pub(crate) async fn restore_pages(&self, bucket: &Bucket, pages: &PagesDocument) -> Result<PagesOutcome, Error> {

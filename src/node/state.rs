@@ -97,6 +97,7 @@ pub(crate) struct NodeState {
     pub(super) fault_injection: Option<FaultInjection>,
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the listeners serve backups"))]
     pub(super) backups: repair::Backups,
+    pub(super) archives: Arc<repair::Archives>,
     pub(super) usage: Arc<Usage>,
     pub(super) security: Arc<Security>,
 }

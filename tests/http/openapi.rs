@@ -149,7 +149,7 @@ fn openapi_has_no_form_that_breaks_client_generators() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 30] = [
+const REFUSED: [(&str, &str); 32] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -178,6 +178,8 @@ const REFUSED: [(&str, &str); 30] = [
     ("beginBackup", "not_yet"),
     ("recordBackup", "not_yet"),
     ("restorePages", "not_yet"),
+    ("reportArchive", "not_yet"),
+    ("forgetArchive", "not_yet"),
     ("getSnapshotPart", "not_yet"),
     ("getSnapshotPartHead", "not_yet"),
     ("readSnapshotFile", "not_yet"),

@@ -563,8 +563,13 @@ fn systemd_rates_the_unit_as_sandboxed() {
 fn systemd_accepts_the_unit() {
     let dir = tempfile::tempdir().unwrap();
     // systemd-analyze checks that the executable exists.
-    let units =
-        ["./quorate.service", "./quorate-backup.service", "./quorate-backup.timer", "./quorate-follow@.service"];
+    let units = [
+        "./quorate.service",
+        "./quorate-backup.service",
+        "./quorate-backup.timer",
+        "./quorate-follow.service",
+        "./quorate-follow@.service",
+    ];
     for unit in units {
         let text =
             read(&format!("packaging/systemd/{unit}")).replace("/usr/bin/quorate", env!("CARGO_BIN_EXE_quorate"));

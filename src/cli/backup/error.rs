@@ -19,6 +19,8 @@ pub(crate) enum BackupError {
     /// `cause` has no credentials.
     #[error("cannot use {location}: {cause}")]
     Store { location: String, cause: String },
+    #[error("{location} rejects the credentials: {cause}")]
+    Credentials { location: String, cause: String },
     #[error("there is no directory {0}")]
     NoDirectory(String),
     #[error("there is no backup named {0}")]

@@ -15,6 +15,8 @@ mod prune;
 mod repository;
 mod s3;
 mod s3_http;
+mod s3_listing;
+mod s3_signature;
 mod upload;
 
 pub(crate) use contents::Contents;

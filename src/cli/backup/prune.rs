@@ -82,8 +82,8 @@ async fn needed_checksums(repository: &Repository) -> Result<BTreeSet<String>, B
 /// Announces the unused files, and then reads the manifests again. An upload announces its manifest and then reads the
 /// lists, so at least one of the two sees the other.
 async fn remove_unused_files(repository: &Repository) -> Result<Pruned, BackupError> {
-    let earlier_lists = repository.prune_lists().await?;
-    let mut stored = repository.stored().await?.0;
+    let mut lists = repository.prune_lists().await?;
+    let stored = repository.stored().await?.0;
     let partial = partial_files(&repository.location);
     let is_unused =
         |object: &str, needed: &BTreeSet<String>| checksum_of(object).is_some_and(|sum| !needed.contains(sum));
@@ -92,19 +92,24 @@ async fn remove_unused_files(repository: &Repository) -> Result<Pruned, BackupEr
     if !unused.is_empty() {
         let list = Path::from(format!("{PRUNES}/{:032x}", Env::real().entropy.u128()));
         repository.put(&list, unused.join("\n")).await?;
+        repository.await_listed(&list).await?;
         let needed = needed_checksums(repository).await?;
         unused.retain(|object| is_unused(object, &needed));
         let delete = async |object: &String| repository.delete(&file_path(object)).await;
         stream::iter(&unused).map(Ok).try_for_each_concurrent(CONCURRENT_DELETES, delete).await?;
-        repository.delete(&list).await?;
+        lists.push((list, unused.iter().cloned().collect()));
     }
-    let bytes = unused.iter().filter_map(|object| stored.remove(object)).sum();
-    // A prune that seems interrupted may only be slow, so its list stays until it has nothing left to delete.
-    for (list, _) in
-        earlier_lists.iter().filter(|(_, objects)| objects.iter().all(|object| !stored.contains_key(object)))
-    {
-        repository.delete(list).await?;
+    let bytes = unused.iter().filter_map(|object| stored.get(object)).sum();
+
+    // A prune that seems interrupted may only be slow, and a listing may still show deleted files, which an upload would then
+    // share. A list therefore stays until none of its files is listed.
+    let stored = if unused.is_empty() { stored } else { repository.stored().await?.0 };
+    for (list, objects) in &lists {
+        if objects.iter().all(|object| !stored.contains_key(object)) {
+            repository.delete(list).await?;
+        }
     }
+
     let running = repository.unfinished().await?;
     for (path, uploader) in partial {
         if !running.iter().any(

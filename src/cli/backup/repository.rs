@@ -22,12 +22,13 @@ use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error as StoreError, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{Error as StoreError, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use super::download::read_object;
 use super::manifest::{MAX_MANIFEST_BYTES, ManifestError, is_hex};
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
+use crate::platform::env::Env;
 use crate::platform::storage::directories::with_path;
 use crate::protocol::snapshot::is_valid_name;
 
@@ -38,6 +39,7 @@ pub(super) const FILES: &str = "files";
 pub(super) const PRUNES: &str = "prunes";
 /// Time for which the first request is repeated, so that a wrong endpoint is reported soon.
 const FIRST_CONTACT: Duration = Duration::from_secs(10);
+const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Repository {
     pub(crate) location: Location,
@@ -169,6 +171,48 @@ impl Repository {
         self.store.put(path, payload.into()).await.map(drop).map_err(|error| self.error(&error))
     }
 
+    /// Returns the size of an object that is not empty, or `None` if it does not exist. Unlike a listing, this does not lag,
+    /// and unlike HEAD, it needs no other right than a download.
+    pub(super) async fn size_of(&self, path: &Path) -> Result<Option<u64>, BackupError> {
+        match self.store.get_opts(path, GetOptions { range: Some((0..1).into()), ..GetOptions::default() }).await {
+            Err(StoreError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.error(&error)),
+            Ok(found) => {
+                let size = found.meta.size;
+                let _keeps_connection = found.bytes().await;
+                Ok(Some(size))
+            }
+        }
+    }
+
+    /// Polls until the listings show `what`, for up to `retry_for`.
+    pub(super) async fn await_listing(
+        &self,
+        what: &str,
+        is_shown: impl AsyncFn() -> Result<bool, BackupError>,
+    ) -> Result<(), BackupError> {
+        let clock = Env::real().clock;
+        let began = clock.now();
+        while !is_shown().await? {
+            if clock.now().since(began) > self.retry_for {
+                let cause = format!("its listing does not show {what}");
+                return Err(BackupError::Store { location: self.location.to_string(), cause });
+            }
+            clock.sleep(LISTING_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until other commands can find an object that was just written, unless one has deleted it.
+    pub(super) async fn await_listed(&self, path: &Path) -> Result<(), BackupError> {
+        let (directory, name) = path.as_ref().split_once('/').unwrap_or_default();
+        let is_shown = async || {
+            let is_listed = self.list(directory).await?.iter().any(|(listed, _)| listed == name);
+            Ok(is_listed || self.size_of(path).await?.is_none())
+        };
+        self.await_listing(path.as_ref(), is_shown).await
+    }
+
     /// Flushes the parts that an upload into a directory has written. The store flushes only the whole file, which
     /// stalls the commits of a node on the same disk.
     pub(super) async fn flush_parts(&self, path: &Path) -> Result<(), BackupError> {
@@ -212,9 +256,14 @@ impl Repository {
         let mut lists = Vec::new();
         for (name, _) in self.list(PRUNES).await?.into_iter().filter(|(name, _)| is_hex(name, 32)) {
             let path = Path::from(format!("{PRUNES}/{name}"));
-            let Some(found) = self.get(&path).await? else { continue };
-            let bytes = found.bytes().await.map_err(|error| self.error(&error))?;
-            lists.push((path, String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()));
+            let mut bytes = Vec::new();
+            let append = |piece: &[u8]| {
+                bytes.extend_from_slice(piece);
+                Ok(())
+            };
+            if read_object(self, &path, append).await? {
+                lists.push((path, String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()));
+            }
         }
         Ok(lists)
     }
@@ -238,7 +287,9 @@ impl Repository {
             for record in records {
                 match self.read(&record).await.transpose() {
                     None => {}
-                    Some(Err(error @ BackupError::Store { .. })) => return Err(error),
+                    Some(Err(error @ (BackupError::Store { .. } | BackupError::Credentials { .. }))) => {
+                        return Err(error);
+                    }
                     Some(manifest) => all.push((record, manifest)),
                 }
             }
@@ -326,10 +377,10 @@ impl Repository {
                 None => self.put(&record.path(), encoded.clone()).await?,
             }
         }
-        match record.spare_path() {
-            Some(spare) => self.put(&spare, encoded).await,
-            None => Ok(()),
+        if let Some(spare) = record.spare_path() {
+            self.put(&spare, encoded).await?;
         }
+        self.await_listed(&record.path()).await
     }
 }
 
@@ -340,5 +391,11 @@ pub(super) fn complete(name: &str) -> Result<Record, BackupError> {
 }
 
 fn store_error(location: &Location, error: &StoreError) -> BackupError {
-    BackupError::Store { location: location.to_string(), cause: s3::describe(error) }
+    let location = location.to_string();
+    let cause = s3::describe(error);
+    if s3::rejects_credentials(error) {
+        BackupError::Credentials { location, cause }
+    } else {
+        BackupError::Store { location, cause }
+    }
 }

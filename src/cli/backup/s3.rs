@@ -15,12 +15,23 @@ const MAX_MESSAGE_CHARS: usize = 600;
 /// Creates a client that repeats a failed request for up to `retry_for`.
 pub(super) fn connect(bucket: &str, retry_for: Duration) -> object_store::Result<AmazonS3> {
     let backoff = BackoffConfig { max_backoff: MAX_BACKOFF, ..BackoffConfig::default() };
-    AmazonS3Builder::from_env()
+    let connector = Connector::default();
+    let store = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_retry(RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: retry_for })
         .with_disable_bulk_delete(true)
-        .with_http_connector(Connector)
-        .build()
+        .with_http_connector(connector.clone())
+        .build()?;
+    connector.credentials.get_or_init(|| store.credentials().clone());
+    Ok(store)
+}
+
+/// Returns whether the store does not accept the credentials at all, as opposed to denying one request.
+pub(super) fn rejects_credentials(error: &object_store::Error) -> bool {
+    let codes = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired", "InvalidAccessKeyId", "SignatureDoesNotMatch"];
+    let text = error.to_string();
+    matches!(error, object_store::Error::Unauthenticated { .. })
+        || codes.iter().any(|code| text.contains(&format!("<Code>{code}</Code>")))
 }
 
 /// Returns the message of an error, without credentials.

@@ -3,22 +3,27 @@
 
 use std::error::Error;
 use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
 
-use http::StatusCode;
-use http_body_util::{BodyExt, Limited};
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use object_store::aws::AwsCredentialProvider;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy};
 
+use super::s3_listing::without_stray_keys;
+use super::s3_signature::sign_again;
 use crate::platform::env::BoxFuture;
 use crate::platform::security::tls::error::TlsError;
 use crate::platform::security::tls::pem;
 use crate::protocol::types::parse;
 
-/// Maximum size of an error response that is examined.
-const MAX_ERROR_BYTES: usize = 1 << 20;
+/// Maximum size of a response other than an object. A page of a listing has 1,000 keys of up to 1 KiB, before escaping.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 type SettingError = Box<dyn Error + Send + Sync>;
 
@@ -79,34 +84,38 @@ impl Settings<'_> {
         Ok(builder.tls_danger_accept_invalid_certs(self.is_on(Key::AllowInvalidCertificates)?))
     }
 
-    fn service(&self) -> Result<Service, SettingError> {
+    fn service(&self, connector: Connector) -> Result<Service, SettingError> {
         // The first fails on a machine without CA certificates, which plain HTTP does not need.
         let http = match self.client(true)?.build() {
             Ok(http) => http,
             Err(_) => self.client(false)?.build().map_err(reqwest::Error::without_url)?,
         };
-        Ok(Service { http, allows_http: self.is_on(ClientConfigKey::AllowHttp)? })
+        Ok(Service { http, connector, allows_http: self.is_on(ClientConfigKey::AllowHttp)? })
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Connector;
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connector {
+    /// Set once the store is built, because its source of credentials needs a client too.
+    pub(super) credentials: Arc<OnceLock<AwsCredentialProvider>>,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let failed = |source| object_store::Error::Generic { store: "S3", source };
-        Settings(options).service().map(HttpClient::new).map_err(failed)
+        Settings(options).service(self.clone()).map(HttpClient::new).map_err(failed)
     }
 }
 
 #[derive(Debug)]
 struct Service {
     http: reqwest::Client,
+    connector: Connector,
     allows_http: bool,
 }
 
 impl HttpService for Service {
-    fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
+    fn call<'a, 'b>(&'a self, mut request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
     where
         'a: 'b,
         Self: 'b,
@@ -116,14 +125,22 @@ impl HttpService for Service {
                 let cause = std::io::Error::other("the endpoint has no TLS; set AWS_ALLOW_HTTP=true to use it anyway");
                 return Err(HttpError::new(HttpErrorKind::InvalidRequest, cause));
             }
+            if let Some(credentials) = self.connector.credentials.get() {
+                let signed = sign_again(&mut request, credentials).await;
+                signed.map_err(|error| HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(error)))?;
+            }
+
+            let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
+            let is_download = request.method() == Method::GET && !is_listing;
             let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap));
             let request =
                 request.map_err(|error| HttpError::new(HttpErrorKind::InvalidRequest, error.without_url()))?;
             let response = self.http.execute(request).await.map_err(classify)?;
             let response = http::Response::<reqwest::Body>::from(response);
-            if response.status() == StatusCode::BAD_REQUEST {
-                return mark_if_transient(response).await;
+            if !is_download || !response.status().is_success() {
+                return read_whole(response, is_listing).await;
             }
+
             let interrupted = |error: reqwest::Error| HttpError::new(HttpErrorKind::Interrupted, error.without_url());
             Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
         })
@@ -140,15 +157,25 @@ fn classify(error: reqwest::Error) -> HttpError {
     HttpError::new(kind, error.without_url())
 }
 
-/// S3 reports a slow or cut upload with status 400. This gives it a status that `object_store` retries.
-async fn mark_if_transient(response: http::Response<reqwest::Body>) -> Result<HttpResponse, HttpError> {
+/// Reads a response to its end. `object_store` repeats a request whose head is lost, but not one whose body is cut.
+async fn read_whole(response: http::Response<reqwest::Body>, is_listing: bool) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = response.into_parts();
-    let body = Limited::new(body, MAX_ERROR_BYTES).collect().await;
-    let cut = |_| HttpError::new(HttpErrorKind::Request, std::io::Error::other("the error response was cut short"));
-    let body = body.map_err(cut)?.to_bytes();
+    let failed = |error: Box<dyn Error + Send + Sync>| {
+        if error.is::<LengthLimitError>() {
+            HttpError::new(HttpErrorKind::Decode, std::io::Error::other("the response is too large"))
+        } else {
+            HttpError::new(HttpErrorKind::Request, std::io::Error::other("the response was cut short"))
+        }
+    };
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(failed)?.to_bytes();
     let text = String::from_utf8_lossy(&body);
-    if ["RequestTimeout", "IncompleteBody"].iter().any(|code| text.contains(&format!("<Code>{code}</Code>"))) {
+
+    // S3 reports a slow or cut upload with status 400, which `object_store` does not retry.
+    let has_code = |code: &&str| text.contains(&format!("<Code>{code}</Code>"));
+    if head.status == StatusCode::BAD_REQUEST && ["RequestTimeout", "IncompleteBody"].iter().any(has_code) {
         head.status = StatusCode::REQUEST_TIMEOUT;
     }
+
+    let body = if is_listing { Bytes::from(without_stray_keys(&text)) } else { body.clone() };
     Ok(HttpResponse::from_parts(head, body.into()))
 }

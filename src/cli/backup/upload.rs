@@ -118,15 +118,20 @@ impl<'a> Uploader<'a> {
         let id = &manifest.snapshot.id;
         let unfinished = Record::Unfinished { name: name.to_owned(), id: id.clone() };
         repository.put(&unfinished.path(), manifest.encode()).await?;
+        repository.await_listed(&unfinished.path()).await?;
         let missing = self.missing(manifest).await?;
         self.meter.expect(missing.iter().map(|source| source.file.bytes).sum());
         stream::iter(missing).map(Ok).try_for_each_concurrent(CONCURRENCY, |source| self.upload_file(source)).await?;
 
         // A prune that removes the unfinished manifest after the second check finds the complete one.
         let is_protected = async || Ok::<_, BackupError>(repository.get(&unfinished.path()).await?.is_some());
-        if !is_protected().await? || !repository.stored().await?.covers(manifest) {
-            return Err(BackupError::Abandoned(name.to_owned()));
-        }
+        let has_all_files = async || {
+            if !is_protected().await? {
+                return Err(BackupError::Abandoned(name.to_owned()));
+            }
+            Ok(repository.stored().await?.covers(manifest))
+        };
+        repository.await_listing("all files of the backup", has_all_files).await?;
         repository.publish(name, manifest).await?;
         if !is_protected().await? {
             repository.remove(&complete(name)?).await?;
@@ -196,7 +201,13 @@ impl<'a> Uploader<'a> {
             upload.put_part(part).await.map_err(|error| self.repository.error(&error))?;
             self.repository.flush_parts(path).await?;
         }
-        upload.complete().await.map(drop).map_err(|error| self.repository.error(&error))
+
+        let Err(error) = upload.complete().await else { return Ok(()) };
+        // If the response to an earlier attempt was lost, the store has the object and no longer knows the upload.
+        match self.repository.size_of(path).await {
+            Ok(Some(bytes)) if bytes == source.file.bytes => Ok(()),
+            _ => Err(self.repository.error(&error)),
+        }
     }
 
     /// Reads the part at `offset`. With the last, it checks the whole file.

@@ -9,6 +9,7 @@ use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{
     Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
 };
+use crate::kv::admin::archives::{ArchiveView, Stall};
 use crate::kv::admin::{ChangeView, Status};
 
 pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
@@ -18,12 +19,17 @@ pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
         Some(Format::Json) => print(&json(&status)?),
         other => {
             mark_degraded(&mut status.view.members, &status.degraded);
-            print(render(&status.view, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())
+            let wide = other == Some(Format::Wide);
+            print(render_with_archives(&status.view, &status.archives, wide, OutputStyle::stdout()).as_bytes())
         }
     }
 }
 
 pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String {
+    render_with_archives(status, &[], wide, paint)
+}
+
+fn render_with_archives(status: &Status, archives: &[ArchiveView], wide: bool, paint: OutputStyle) -> String {
     let health = if status.health == "ok" { paint.green(&status.health) } else { paint.red(&status.health) };
     let cluster = status.cluster.as_deref().unwrap_or("none yet");
     let phrases = [
@@ -73,6 +79,11 @@ pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String 
         text += &table(&header, rows.collect(), paint);
         text.push('\n');
     }
+    if !archives.is_empty() {
+        text +=
+            &table(&["ARCHIVE", "STATE", "NEWEST POINT", "STALL"], archives.iter().map(archive_row).collect(), paint);
+        text.push('\n');
+    }
     for waiting in &status.hints {
         let command = paint.dim("quorate hints");
         text += &format!("Hints: {} keys pending on this node for {}  {command}\n", waiting.keys, waiting.node);
@@ -97,6 +108,15 @@ pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String 
         }
     }
     text
+}
+
+fn archive_row(archive: &ArchiveView) -> Vec<Cell> {
+    vec![
+        Cell::new(archive.subject()),
+        state_cell(archive.state.as_str()),
+        Cell::new(format_timestamp(archive.report.newest_point.as_deref())),
+        Cell::new(archive.report.stall.map_or("-", Stall::as_str)),
+    ]
 }
 
 /// Describes the latest layout change and its progress.

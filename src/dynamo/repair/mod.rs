@@ -13,9 +13,11 @@
 //! - Compaction frees the disk space of deleted data.
 //!
 //! Each is a named [`Worker`] that an operator can list, pause and trigger, and `pacer` makes them yield to clients.
-//! [`Snapshots`] are taken on request, and `backups` serves their files. `reclaim` frees a filling in-memory store.
+//! [`Snapshots`] are taken on request, and `backups` serves their files. `archives` keeps the followers' reports.
+//! `reclaim` frees a filling in-memory store.
 
 mod anti_entropy;
+mod archives;
 mod backups;
 mod cleanup;
 mod compaction;
@@ -40,6 +42,7 @@ mod worker;
 
 pub(crate) use anti_entropy::AntiEntropyOptions;
 pub use anti_entropy::{AntiEntropy, Repaired, Scope};
+pub(crate) use archives::Archives;
 pub(crate) use backups::Backups;
 pub(crate) use cleanup::spawn as spawn_cleanup;
 pub(crate) use compaction::spawn as spawn_compaction;

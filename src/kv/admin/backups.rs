@@ -5,6 +5,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::archives::{ArchiveReport, ArchiveView};
 use super::{SnapshotBegun, SnapshotRequest};
 use crate::kv::Error;
 use crate::platform::env::BoxFuture;
@@ -28,6 +29,9 @@ pub(crate) trait BackupAdmin: Send + Sync {
         length: u64,
     ) -> BoxFuture<'a, Result<Bytes, Error>>;
     fn record_completion(&self, began: Wall) -> BoxFuture<'_, ()>;
+    fn report_archive(&self, bucket: Bucket, report: ArchiveReport) -> BoxFuture<'_, Result<(), Error>>;
+    fn forget_archive(&self, bucket: Bucket) -> BoxFuture<'_, ()>;
+    fn archives(&self) -> Vec<ArchiveView>;
     fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>>;
 }
 

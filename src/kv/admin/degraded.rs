@@ -27,6 +27,9 @@ pub(crate) struct WithDegraded<T> {
     /// On the admin API, the `host:port` of the members' admin listeners by member name, as far as they are known.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub(crate) admin_addresses: std::collections::BTreeMap<String, String>,
+    /// In the status, the archives that followers have reported. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) archives: Vec<super::archives::ArchiveView>,
 }
 
 #[cfg(all(test, feature = "http"))]

@@ -3,6 +3,7 @@
 //! A node implements these traits, which [`NodeView`] combines. Their request and response types are also the JSON
 //! bodies of the corresponding HTTP endpoints.
 
+pub(crate) mod archives;
 pub(crate) mod backups;
 mod bucket_settings;
 mod buckets;

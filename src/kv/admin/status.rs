@@ -179,10 +179,11 @@ pub struct HealthWarning {
 
 impl HealthWarning {
     pub(crate) const JOIN_ENDS_DOWNGRADE: &'static str = "join_ends_downgrade";
+    pub(crate) const ARCHIVE_OMITS_KEYS: &'static str = "archive_omits_keys";
 
     /// Returns whether this only informs the operator, so that the cluster still counts as healthy.
     pub(crate) fn is_note(&self) -> bool {
-        self.code == Self::JOIN_ENDS_DOWNGRADE
+        [Self::JOIN_ENDS_DOWNGRADE, Self::ARCHIVE_OMITS_KEYS].contains(&self.code.as_str())
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::dynamo::repair::Required;
 use crate::kv::Error;
+use crate::kv::admin::archives::{ArchiveReport, ArchiveView};
 use crate::kv::admin::backups::{BackupAdmin, PagesDocument, PagesOutcome, PartDocument};
 use crate::kv::admin::{SnapshotBegun, SnapshotRequest};
 use crate::kv::transaction::not_linearizable_error;
@@ -40,6 +41,18 @@ impl BackupAdmin for BackupRequests {
     fn record_completion(&self, began: Wall) -> BoxFuture<'_, ()> {
         // A time in the future would silence the alert.
         Box::pin(self.0.state.backups.record_completion(began.min(self.0.state.env.clock.wall())))
+    }
+
+    fn report_archive(&self, bucket: Bucket, report: ArchiveReport) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.0.state.archives.report(&bucket, report).await })
+    }
+
+    fn forget_archive(&self, bucket: Bucket) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.0.state.archives.forget(&bucket).await })
+    }
+
+    fn archives(&self) -> Vec<ArchiveView> {
+        self.0.state.archives.views()
     }
 
     fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>> {

@@ -10,6 +10,7 @@ use super::workers::scrub_view;
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot, MissingMajority};
 use crate::dynamo::peers::{PeerFlags, PeerStatus, UpSet};
 use crate::dynamo::repair::{Transfers, Worker};
+use crate::kv::admin::archives::{ArchiveState, Stall};
 use crate::kv::admin::plans::{awaited_name, quoted};
 use crate::kv::admin::{FaultsView, HealthWarning};
 use crate::kv::date;
@@ -67,6 +68,7 @@ impl HealthCheck<'_> {
             check_degradation(layout, &self.node.peers.up(), &mut list);
             self.check_cluster(layout, &mut list);
             self.check_downgrade(layout, &mut list);
+            self.check_archives(&mut list);
             list.0.extend(stranded::warnings(self.node, layout));
         }
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
@@ -75,6 +77,31 @@ impl HealthCheck<'_> {
             super::fleet::add_warnings(self.node, &snapshot, &mut list);
         }
         list.0
+    }
+
+    fn check_archives(&self, list: &mut Warnings) {
+        for archive in self.node.archives.views() {
+            let subject = archive.subject();
+            let report = &archive.report;
+            if archive.state == ArchiveState::Behind {
+                let since = report.newest_point.as_ref().map_or_else(String::new, |time| format!(" since {time}"));
+                let stopped = format!(
+                    "start its follower, or if you no longer want one, run `quorate backup forget --bucket {}`",
+                    archive.bucket
+                );
+                let cause = report.stall.map(Stall::explanation).unwrap_or(&stopped);
+                let text = format!("the archive of {subject} has no restore point{since}; {cause}");
+                list.add_with_command("archive_behind", text, "quorate backup follow --help");
+            }
+            if report.omitted_keys > 0 {
+                let text = format!(
+                    "the archive of {subject} cannot restore Redis collections above max_value, of which there are {}; \
+                     only a backup protects them",
+                    report.omitted_keys
+                );
+                list.add_with_command(HealthWarning::ARCHIVE_OMITS_KEYS, text, "quorate backup create --help");
+            }
+        }
     }
 
     /// Warns if any node that asks to join would start a format version that the previous release cannot read.

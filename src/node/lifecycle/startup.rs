@@ -200,6 +200,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     survey::serve(&context);
     let worker_registry = WorkerRegistry::yielding(&context);
     let backups = repair::Backups::start(&context, &worker_registry);
+    let archives = repair::Archives::start(&context);
     let feeds = Feeds::start(&context, &proposer, drift);
     let transactor = Transactor::start(&context, &proposer, &cache, node_options.resources.responses);
     let collections = Collections::start(&context, &proposer, &transactor);
@@ -245,6 +246,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         auto_join,
         fault_injection,
         backups,
+        archives,
         usage,
         security,
     })

@@ -107,6 +107,8 @@ keys! {
     SCRUB_REPORT = b"scrub/report";
     /// The start of the last complete backup, in Unix seconds.
     LAST_BACKUP = b"backup/last";
+    /// The newest report about each archive.
+    ARCHIVES = b"backup/archives";
 
     // Change logs and secondary indexes.
 

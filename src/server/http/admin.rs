@@ -102,7 +102,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "getStatus",
         description: "Get a cluster summary: members, layout, health, and warnings with suggested commands",
         answers: &[ok(&[json_of::<WithDegraded<Status>>()])],
-        serve: Some(|call| immediate(json_with_degraded(&call, call.api.node.status()))),
+        serve: Some(|call| immediate(status(&call))),
         ..GET
     },
     Endpoint {
@@ -110,7 +110,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "getMembers",
         description: "List the members as this node sees them",
         answers: &[ok(&[json_of::<WithDegraded<Members>>()])],
-        serve: Some(|call| immediate(json_with_degraded(&call, Members { members: call.api.node.status().members }))),
+        serve: Some(|call| immediate(json(&with_degraded(&call, Members { members: call.api.node.status().members })))),
         ..GET
     },
     Endpoint {
@@ -496,12 +496,19 @@ fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
     }
 }
 
-fn json_with_degraded(call: &Call<'_>, view: impl serde::Serialize) -> Result<Reply, Problem> {
-    json(&WithDegraded {
+fn with_degraded<T>(call: &Call<'_>, view: T) -> WithDegraded<T> {
+    let node = &call.api.node;
+    WithDegraded {
         view,
-        degraded: call.api.node.degraded_members(),
-        admin_addresses: call.api.node.admin_addresses(),
-    })
+        degraded: node.degraded_members(),
+        admin_addresses: node.admin_addresses(),
+        archives: Vec::new(),
+    }
+}
+
+fn status(call: &Call<'_>) -> Result<Reply, Problem> {
+    let archives = call.api.backups.as_ref().map(|backups| backups.archives()).unwrap_or_default();
+    json(&WithDegraded { archives, ..with_degraded(call, call.api.node.status()) })
 }
 
 fn operation(call: &Call<'_>) -> Result<Reply, Problem> {

@@ -64,9 +64,29 @@ pub(super) async fn record_completion(call: Call<'_>) -> Result<Reply, Problem> 
     let CompletionDocument { began } = call.json_body().await?;
     let invalid = || Problem::bad_parameter("began must be a time such as 2030-01-01T00:00:00Z");
     admin.record_completion(date::parse_rfc3339(&began).ok_or_else(invalid)?).await;
+    Ok(no_content())
+}
+
+pub(super) async fn report_archive(call: Call<'_>) -> Result<Reply, Problem> {
+    let bucket = call.bucket()?;
+    let admin = admin(&call)?;
+    let report = call.json_body().await?;
+    admin.report_archive(bucket, report).await?;
+    Ok(no_content())
+}
+
+pub(super) async fn forget_archive(call: Call<'_>) -> Result<Reply, Problem> {
+    let bucket = call.bucket()?;
+    let admin = admin(&call)?;
+    drop(call);
+    admin.forget_archive(bucket).await;
+    Ok(no_content())
+}
+
+fn no_content() -> Reply {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
-    Ok(response)
+    response
 }
 
 pub(super) async fn restore_pages(call: Call<'_>) -> Result<Reply, Problem> {

@@ -13,6 +13,7 @@ use super::route_table::{
 use super::uri::object_id;
 use super::{backups, batch, buckets, changes, discovery, elements, lists, range_delete, transaction, watch};
 use crate::kv::ErrorCode;
+use crate::kv::admin::archives::ArchiveReport;
 use crate::kv::admin::backups::PartDocument;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
 use crate::kv::wire::batch::{BatchDocument, Results};
@@ -487,6 +488,29 @@ pub(super) const TABLE: &[Endpoint] = &[
         ..GET
     },
     Endpoint {
+        path: "/v1/buckets/{bucket}/archive",
+        id: "reportArchive",
+        requires: Requirement::Bucket(Right::Read),
+        description: "Report the newest restore point of a bucket's archive, for the cluster's status",
+        body: Some(json_of::<ArchiveReport>()),
+        example: r#"{"newest_point":"2026-01-01T00:00:00Z"}"#,
+        answers: &[Success { status: 204, description: "the report is recorded", ..ok(&[]) }],
+        problems: &[BUCKET, &[of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(backups::report_archive(call))),
+        ..POST
+    },
+    Endpoint {
+        method: Verb::Delete,
+        path: "/v1/buckets/{bucket}/archive",
+        id: "forgetArchive",
+        requires: Requirement::Bucket(Right::Manage),
+        description: "Remove a bucket's archives from the cluster's status, until a follower reports a later point",
+        answers: &[Success { status: 204, description: "the archives are forgotten", ..ok(&[]) }],
+        problems: &[BUCKET, &[of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(backups::forget_archive(call))),
+        ..GET
+    },
+    Endpoint {
         path: "/v1/buckets/{bucket}/invalidations",
         id: "getInvalidations",
         requires: Requirement::Bucket(Right::Read),
@@ -551,5 +575,10 @@ pub(super) const TABLE: &[Endpoint] = &[
 
 fn owners(call: &Call<'_>) -> Result<Reply, Problem> {
     let view = call.api.node.owners(&object_id(call.parts.uri.path(), "/v1/owners", call.query.get("key_b64"))?)?;
-    json(&WithDegraded { view, degraded: call.api.node.degraded_members(), admin_addresses: Default::default() })
+    json(&WithDegraded {
+        view,
+        degraded: call.api.node.degraded_members(),
+        admin_addresses: Default::default(),
+        archives: Vec::new(),
+    })
 }

@@ -43,6 +43,8 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         (_, "/v1/snapshots/{id}/{member}" | "/v1/snapshots/{id}/{member}/{file}" | "/admin/backups/pages/{bucket}") => {
             false
         }
+        ("reader", "/v1/buckets/{bucket}/archive") => method == "POST",
+        ("manager", "/v1/buckets/{bucket}/archive") => method == "DELETE",
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer" | "manager", _) if path.contains("/indexes") => reads || token == "manager",

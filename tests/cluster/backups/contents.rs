@@ -12,7 +12,7 @@ use crate::support::process::{quorate, stdout};
 use crate::support::server::Server;
 
 /// Splits the regions, which then take updates alone, or joins them again.
-fn fault(cluster: &Cluster, action: &[&str]) {
+pub(super) fn fault(cluster: &Cluster, action: &[&str]) {
     let admins = Vec::from_iter(cluster.servers.iter().map(Server::admin_address)).join(",");
     let mut command = quorate(["fault"]);
     command.args(action).args(["--admin", &admins, "--timeout=20s"]);

@@ -8,12 +8,16 @@ use object_store::path::Path;
 
 use super::ArchiveError;
 use super::name::{self, ARCHIVE, ChainName, SegmentName};
+use super::segment::{Header, Segment};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::wire::date::rfc3339;
 use crate::protocol::types::{Bucket, Wall};
 
 /// The largest distance between a time and its point that needs no `--accept-gap`.
 const MAX_GAP: Duration = Duration::from_secs(60);
+
+/// The longest time after `covers` that a period may include.
+const MAX_OVERHANG: Duration = Duration::from_secs(1);
 
 /// A time that a user has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +61,26 @@ impl Chain {
     /// Returns the segment that was stored last.
     pub(super) fn head(&self) -> SegmentName {
         self.segments.keys().max_by_key(|segment| segment.ends).copied().unwrap_or_default()
+    }
+
+    pub(super) async fn header_of(
+        &self,
+        repository: &Repository,
+        segment: &SegmentName,
+    ) -> Result<Header, BackupError> {
+        Ok(Segment::download(repository, self.name.path_of(segment)).await?.decode()?.0)
+    }
+
+    pub(crate) async fn newest_header(&self, repository: &Repository) -> Result<Header, BackupError> {
+        self.header_of(repository, &self.head()).await
+    }
+
+    /// Returns the last segment of each fork, newest first.
+    pub(super) fn tips(&self) -> Vec<SegmentName> {
+        let parents: BTreeSet<u64> = self.segments.keys().map(|segment| segment.parent).collect();
+        let mut tips: Vec<_> = self.segments.keys().filter(|segment| !parents.contains(&segment.id)).copied().collect();
+        tips.sort_by_key(|segment| std::cmp::Reverse(segment.ends));
+        tips
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -103,8 +127,12 @@ impl Chain {
     pub(crate) fn periods(&self) -> Vec<(Wall, Wall)> {
         let mut points: Vec<_> = self.points().filter(|point| point.check_near(point.ends).is_ok()).collect();
         points.sort_by_key(|point| point.ends);
+        // A follower that gets no complete page keeps storing segments, which cover nothing new.
+        points.dedup_by(|next, point| next.covers <= point.covers);
+
+        let end = |point: &Point<'_>| if point.ends <= point.covers + MAX_OVERHANG { point.ends } else { point.covers };
         let periods = points.chunk_by(|point, next| point.check_near(next.ends).is_ok());
-        periods.map(|points| (points[0].ends, points[points.len() - 1].ends)).collect()
+        periods.map(|points| (points[0].ends, end(&points[points.len() - 1]).max(points[0].ends))).collect()
     }
 }
 
@@ -124,6 +152,18 @@ impl Catalog {
         bucket: &Bucket,
     ) -> Result<Self, BackupError> {
         Self::list(repository, format!("{ARCHIVE}/{cluster}/{bucket}").into()).await
+    }
+
+    /// Returns the highest number of a bucket's chains, without listing their segments.
+    pub(super) async fn last_number(
+        repository: &Repository,
+        cluster: &str,
+        bucket: &Bucket,
+    ) -> Result<u32, BackupError> {
+        let listed = repository.store.list_with_delimiter(Some(&format!("{ARCHIVE}/{cluster}/{bucket}").into())).await;
+        let directories = listed.map_err(|error| repository.error(&error))?.common_prefixes;
+        let numbers = directories.iter().filter_map(|chain| chain.filename()?.split_once('-')?.0.parse().ok());
+        Ok(numbers.max().unwrap_or(0))
     }
 
     /// Lists the chains of a bucket in all clusters, or only the chain `only`.

@@ -31,6 +31,8 @@ pub(crate) enum ArchiveError {
     NewerFormat(String),
     #[error("this archive has the keys with the prefix {0:?}, which does not match --prefix")]
     OtherPrefix(String),
+    #[error("{0}")]
+    Omitted(super::Omitted),
     #[error("the node cannot report complete pages of a change feed")]
     OldNode,
     #[error("this machine's clock differs from the cluster's by {0:.1?}, so the follower stores nothing")]

@@ -1,23 +1,25 @@
 //! Reads a bucket's feed, and stores it as chains of segments.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::ObjectStoreExt as _;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use super::audit::{Audit, Findings, check_prefix, if_intact, latest_time};
 use super::name::{ChainName, SegmentName};
-use super::segment::{self, Header, Segment};
-use super::{ArchiveError, Catalog, Chain};
+use super::open_chain::OpenChain;
+use super::segment::{self, Header};
+use super::{ArchiveError, Catalog, Chain, Omitted};
 use crate::cli::backup::{BackupError, Repository};
+use crate::kv::admin::archives::Stall;
 use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, ErrorCode, ErrorReason, Kv, MAX_PAGE_KEYS};
 use crate::platform::env::Env;
+use crate::platform::env::join::join_all;
 use crate::protocol::types::{Bucket, Mono, Wall};
 
 /// The size of the rows at which a segment is stored early.
 const SEGMENT_BYTES: usize = 16 << 20;
-/// A chain is not replaced for its size before it has this many bytes of changes.
-const MIN_CHAIN_BYTES: u64 = 64 << 20;
 /// A bucket without changes gets a segment after this many intervals, and after `MAX_SILENCE` at the latest.
 const SILENT_INTERVALS: u32 = 6;
 const MAX_SILENCE: Duration = Duration::from_secs(30);
@@ -25,9 +27,13 @@ const MAX_SILENCE: Duration = Duration::from_secs(30);
 const BUSY_CHANGES: usize = 500;
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// The most segments that a follower prunes between two pages.
-const PRUNE_STEP: usize = 500;
+/// A store that keeps losing segments causes at most one scan in this many intervals.
+const RESCAN_INTERVALS: u32 = 10;
+/// Audits are one interval apart for each page of their listing, and within these bounds.
+const MIN_AUDIT_INTERVALS: usize = 6;
+const MAX_AUDIT_PAUSE: Duration = Duration::from_secs(3600);
+const AUDIT_RETRY_DELAY: Duration = Duration::from_secs(300);
+const SEGMENTS_PER_LISTING_PAGE: usize = 1000;
 
 #[derive(Clone)]
 pub(crate) struct FollowOptions {
@@ -35,64 +41,6 @@ pub(crate) struct FollowOptions {
     pub(crate) prefix: String,
     pub(crate) interval: Duration,
     pub(crate) keep: Duration,
-}
-
-/// A chain that this follower extends.
-struct OpenChain {
-    name: ChainName,
-    /// The newest stored segment.
-    head: Option<SegmentName>,
-    /// The rows after `head`.
-    rows: Vec<u8>,
-    /// The header and times of the next segment. The header is `None` before the first page.
-    header: Option<Header>,
-    covers: Option<Wall>,
-    ends: Wall,
-    first_point: Option<Wall>,
-    /// The stored bytes up to the first point, and after it.
-    scan_bytes: u64,
-    change_bytes: u64,
-    /// The time at which the follower begins, or began, to catch up.
-    due: Mono,
-}
-
-impl OpenChain {
-    fn new(name: ChainName, due: Mono) -> Self {
-        Self {
-            name,
-            head: None,
-            rows: Vec::new(),
-            header: None,
-            covers: None,
-            ends: Wall(0),
-            first_point: None,
-            scan_bytes: 0,
-            change_bytes: 0,
-            due,
-        }
-    }
-
-    fn add_stored(&mut self, segment: SegmentName, bytes: u64) {
-        if self.first_point.is_some() {
-            self.change_bytes += bytes
-        } else {
-            self.scan_bytes += bytes
-        }
-        self.first_point = self.first_point.or(segment.covers);
-        self.head = Some(segment);
-        self.covers = segment.covers;
-        self.ends = segment.ends;
-    }
-
-    fn stored_covers(&self) -> Option<Wall> {
-        self.head?.covers
-    }
-
-    /// Returns whether a new scan is due: to shorten restores, or so that old rows can be pruned.
-    fn needs_successor(&self, keep: Duration) -> bool {
-        self.change_bytes > self.scan_bytes.max(MIN_CHAIN_BYTES)
-            || self.first_point.is_some_and(|first| first + keep < self.ends)
-    }
 }
 
 /// A page with the times of its request and its arrival.
@@ -103,42 +51,98 @@ struct TimedPage {
     received: Wall,
 }
 
+/// The archive of the cluster that the follower has last opened a chain for.
+struct KnownArchive {
+    cluster: String,
+    /// The highest number and the latest time of its chains. A listing may not show them yet.
+    last_number: u32,
+    latest: Wall,
+}
+
 pub(crate) struct Follower {
     env: Env,
     repository: Arc<Repository>,
+    /// `keep` is raised to the time that the archive records, unless `shortens_keep`.
     options: FollowOptions,
+    shortens_keep: bool,
+    segment_bytes: usize,
+    /// `None` until the follower has listed the archive.
+    archive: Option<KnownArchive>,
     /// Oldest first. There are two while a new chain has no point yet.
     chains: Vec<OpenChain>,
-    has_resumed: bool,
     is_finishing: bool,
-    next_upkeep: Mono,
-    /// The segments that remain to be pruned, from the back.
-    expired: Vec<object_store::path::Path>,
+    /// The last time that was compared with the cluster's, unlike the clock's present reading.
+    checked_time: (Wall, Mono),
+    audit: Option<oneshot::Receiver<Result<Findings, BackupError>>>,
+    next_audit: Mono,
     newest_point: Option<Wall>,
+    /// Whether a chain has lost a segment, and no point has been stored since.
+    has_lost_chain: bool,
+    next_rescan: Mono,
+    /// Whether a running step waits for the store, and not for the cluster.
+    pub(crate) is_at_store: Arc<AtomicBool>,
     /// Messages for the operator, which the caller takes.
     pub(crate) notes: Vec<String>,
 }
 
 impl Follower {
     pub(crate) fn new(env: Env, repository: Arc<Repository>, options: FollowOptions) -> Self {
-        let next_upkeep = env.clock.now();
+        let now = env.clock.now();
         Self {
             env,
             repository,
             options,
+            shortens_keep: false,
+            segment_bytes: SEGMENT_BYTES,
+            archive: None,
             chains: Vec::new(),
-            has_resumed: false,
             is_finishing: false,
-            next_upkeep,
-            expired: Vec::new(),
+            checked_time: (Wall(0), now),
+            audit: None,
+            next_audit: now,
             newest_point: None,
+            has_lost_chain: false,
+            next_rescan: now,
+            is_at_store: Arc::default(),
             notes: Vec::new(),
         }
     }
 
-    /// Returns the `covers` of the newest stored point.
+    /// Applies the follower's `keep` even if the archive records a longer time.
+    pub(crate) const fn shorten_keep(&mut self) {
+        self.shortens_keep = true;
+    }
+
+    /// Stores smaller segments, so that the rows in memory stay below about `bytes`.
+    pub(crate) fn limit_memory(&mut self, bytes: usize) {
+        self.segment_bytes = bytes.clamp(1, SEGMENT_BYTES);
+    }
+
+    /// Returns the `covers` of the newest point that can be restored.
     pub(crate) const fn newest_point(&self) -> Option<Wall> {
         self.newest_point
+    }
+
+    /// Returns whether some follower has stored a point or a part of a scan at this URL.
+    pub(crate) fn has_segments(&self) -> bool {
+        self.archive.as_ref().is_some_and(|archive| archive.latest > Wall(0))
+    }
+
+    /// Returns the reason that the last successful step reached no point.
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        if self.chains.iter().any(|chain| chain.first_point.is_some() && chain.stall.is_none()) {
+            None
+        } else if self.has_lost_chain {
+            Some(Stall::MissingSegment)
+        } else {
+            Some(self.chains.first().and_then(|chain| chain.stall).unwrap_or(Stall::Scan))
+        }
+    }
+
+    /// Counts the keys that the newest point omits.
+    pub(crate) fn omitted_keys(&self) -> u64 {
+        let omitted = self.chains.iter().filter_map(|chain| chain.header.as_ref()?.omitted.as_ref());
+        omitted.map(Omitted::in_newest_point).max().unwrap_or(0)
     }
 
     /// Makes the following steps store a point as soon as they can.
@@ -149,9 +153,23 @@ impl Follower {
     /// Reads one page for each chain that is due, and returns the time until the next is. `bucket` has the bucket's current
     /// settings. A step that fails can be repeated, but one that is dropped needs a new follower.
     pub(crate) async fn step(&mut self, kv: &dyn Kv, bucket: &serde_json::Value) -> Result<Duration, BackupError> {
+        self.take_findings()?;
+        let extended = self.extend_all(kv, bucket).await;
+        self.is_at_store.store(false, Ordering::Relaxed);
+
+        // This follows a failure too, because only pruning frees a full disk.
+        self.start_audit();
+        extended?;
+
+        let now = self.env.clock.now();
+        Ok(self.chains.iter().map(|chain| chain.due.since(now)).min().unwrap_or(self.options.interval))
+    }
+
+    async fn extend_all(&mut self, kv: &dyn Kv, bucket: &serde_json::Value) -> Result<(), BackupError> {
         if self.chains.len() < 2 && self.chains.iter().all(|chain| chain.needs_successor(self.options.keep)) {
             self.open_chain(kv).await?;
         }
+
         let mut result = Ok(());
         for mut chain in std::mem::take(&mut self.chains) {
             let is_due = self.is_finishing || chain.due <= self.env.clock.now();
@@ -163,24 +181,17 @@ impl Follower {
             self.chains.push(chain);
         }
         // The old chain ends once it has overlapped the new one, so that a gap between chains means an interruption.
-        if matches!(&self.chains[..], [old, new] if new.first_point.is_some() && old.stored_covers() > new.first_point)
+        // On a full disk it cannot store that overlap, so it also ends once it has expired.
+        if let [old, new] = &self.chains[..]
+            && let Some(first) = new.first_point
+            && (old.stored_covers() > Some(first) || first + self.options.keep < self.checked_now())
         {
             self.chains.remove(0);
         }
-        result?;
-        match self.upkeep().await {
-            Err(error @ BackupError::Archive(ArchiveError::OtherPrefix(_))) => return Err(error),
-            Err(error) => {
-                self.notes.push(format!("cannot prune the archive: {error}"));
-                self.expired.clear();
-            }
-            Ok(()) => {}
-        }
-        let now = self.env.clock.now();
-        Ok(self.chains.iter().map(|chain| chain.due.since(now)).min().unwrap_or(self.options.interval))
+        result
     }
 
-    async fn fetch(&self, kv: &dyn Kv, cursor: Option<ChangeCursor>) -> Result<TimedPage, BackupError> {
+    async fn fetch(&mut self, kv: &dyn Kv, cursor: Option<ChangeCursor>) -> Result<TimedPage, BackupError> {
         let options = ChangeOptions {
             cursor,
             limit: MAX_PAGE_KEYS,
@@ -191,7 +202,9 @@ impl Follower {
         };
         let began = self.env.clock.now();
         let requested = self.env.clock.wall();
+        self.is_at_store.store(false, Ordering::Relaxed);
         let page = kv.changes(self.options.bucket.clone(), options.with_prefix(self.options.prefix.clone())).await;
+        self.is_at_store.store(true, Ordering::Relaxed);
         let received = self.env.clock.wall();
         let mut page = match page {
             Err(error) if error.code == ErrorCode::BadParameter && error.reason().is_none() => {
@@ -214,6 +227,8 @@ impl Follower {
         if skew > MAX_CLOCK_SKEW {
             return Err(ArchiveError::ClockSkew(skew).into());
         }
+        self.checked_time = (earliest, self.env.clock.now());
+
         // A wall time is rounded down to milliseconds.
         Ok(TimedPage { page, coverage, requested: earliest, received: Wall(latest.0 + 1) })
     }
@@ -222,55 +237,95 @@ impl Follower {
     async fn open_chain(&mut self, kv: &dyn Kv) -> Result<(), BackupError> {
         let TimedPage { coverage: Coverage { cluster, .. }, received, .. } =
             self.fetch(kv, Some(ChangeCursor::now())).await?;
-        let Catalog { chains } = Catalog::of_cluster(&self.repository, &cluster, &self.options.bucket).await?;
-        if !self.has_resumed {
-            let with_point = chains.iter().rfind(|chain| chain.head().covers.is_some());
-            let scanning = chains.last().filter(|chain| chain.head().covers.is_none());
-            let mut resumed = Vec::new();
-            for chain in with_point.into_iter().chain(scanning) {
-                match self.resume(chain).await {
-                    Err(BackupError::Archive(damage @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. }))) => {
-                        self.notes.push(format!("cannot continue chain {}: {damage}", chain.name));
-                    }
-                    open => resumed.push(open?),
+        let mut archive = match self.archive.take_if(|archive| archive.cluster == cluster) {
+            Some(archive) => archive,
+            None => {
+                let catalog = Catalog::of_cluster(&self.repository, &cluster, &self.options.bucket).await?;
+                let resumed = self.resume(&catalog).await?;
+                let last_number = catalog.chains.last().map_or(0, |last| last.name.number);
+                let archive = KnownArchive { cluster: cluster.clone(), last_number, latest: latest_time(&catalog) };
+                if self.chains.is_empty() && !resumed.is_empty() {
+                    self.chains = resumed;
+                    self.archive = Some(archive);
+                    return Ok(());
                 }
+                archive
             }
-            self.has_resumed = true;
-            self.chains = resumed;
-            if !self.chains.is_empty() {
-                return Ok(());
-            }
-        }
+        };
+
+        let listed = Catalog::last_number(&self.repository, &cluster, &self.options.bucket).await;
+        archive.last_number = archive.last_number.max(*listed.as_ref().unwrap_or(&0));
+        let archive = self.archive.insert(archive);
+        listed?;
+
+        archive.last_number = archive.last_number.saturating_add(1);
         let name = ChainName {
             bucket: self.options.bucket.clone(),
             cluster,
-            number: chains.last().map_or(1, |last| last.name.number.saturating_add(1)),
+            number: archive.last_number,
             id: self.env.entropy.u64() as u32,
-            repeats_time: chains
-                .iter()
-                .any(|chain| was_set_back(chain.head().ends, received.max(self.env.clock.wall()))),
+            repeats_time: was_set_back(archive.latest, received.max(self.env.clock.wall())),
         };
         self.notes.push(format!("starting chain {name} with a scan of the bucket"));
-        self.chains.push(OpenChain::new(name, self.env.clock.now()));
+
+        let mut due = self.env.clock.now();
+        if self.has_lost_chain {
+            due = due.max(self.next_rescan);
+            self.next_rescan = due + self.options.interval.saturating_mul(RESCAN_INTERVALS);
+        }
+        self.chains.push(OpenChain::new(name, due));
         Ok(())
     }
 
-    /// Reads the header of a chain's newest segment, and fails if it has another prefix.
-    async fn newest_header(&self, chain: &Chain) -> Result<Header, BackupError> {
-        let (header, _) = Segment::download(&self.repository, chain.name.path_of(&chain.head())).await?.decode()?;
-        if header.prefix != self.options.prefix {
-            return Err(ArchiveError::OtherPrefix(header.prefix).into());
+    /// Returns the newest chain with a point, and a later one without. Fails if the archive has another prefix.
+    async fn resume(&mut self, catalog: &Catalog) -> Result<Vec<OpenChain>, BackupError> {
+        let with_point = catalog.chains.iter().rfind(|chain| chain.head().covers.is_some());
+        let scanning = catalog.chains.last().filter(|chain| chain.head().covers.is_none());
+        let mut candidates: Vec<(&Chain, Option<Header>)> = Vec::new();
+        for chain in with_point.into_iter().chain(scanning) {
+            candidates.push((chain, if_intact(chain.newest_header(&self.repository).await)?));
         }
-        Ok(header)
+        check_prefix(candidates.last().and_then(|(_, header)| header.as_ref()), &self.options.prefix)?;
+
+        let mut resumed = Vec::new();
+        for (chain, header) in candidates {
+            let Some(header) = header else {
+                self.notes.push(format!("cannot continue chain {}: its newest segment is damaged", chain.name));
+                continue;
+            };
+            if header.prefix != self.options.prefix {
+                continue;
+            }
+            self.adopt_keep(&header);
+
+            let lineage = match chain.lineage(chain.head()) {
+                Ok(lineage) => lineage,
+                Err(missing) => {
+                    self.notes.push(format!("cannot continue chain {}: {missing}", chain.name));
+                    continue;
+                }
+            };
+            self.notes.push(format!("continuing chain {}", chain.name));
+            if let Some(omitted) = header.omitted.as_ref().filter(|omitted| !omitted.is_empty()) {
+                self.notes.push(format!("chain {} is partial: {omitted}", chain.name));
+            }
+            let mut open =
+                OpenChain { header: Some(header), ..OpenChain::new(chain.name.clone(), self.env.clock.now()) };
+            lineage.into_iter().for_each(|segment| open.add_stored(segment, chain.segments[&segment]));
+            self.newest_point = self.newest_point.max(open.covers);
+            resumed.push(open);
+        }
+        Ok(resumed)
     }
 
-    async fn resume(&mut self, chain: &Chain) -> Result<OpenChain, BackupError> {
-        let header = self.newest_header(chain).await?;
-        let mut open = OpenChain { header: Some(header), ..OpenChain::new(chain.name.clone(), self.env.clock.now()) };
-        chain.lineage(chain.head())?.into_iter().for_each(|segment| open.add_stored(segment, chain.segments[&segment]));
-        self.newest_point = self.newest_point.max(open.covers);
-        self.notes.push(format!("continuing chain {}", chain.name));
-        Ok(open)
+    fn adopt_keep(&mut self, header: &Header) {
+        let recorded = Duration::from_millis(header.keep_ms.unwrap_or(0));
+        if recorded > self.options.keep && !self.shortens_keep {
+            self.options.keep = recorded;
+            let time = humantime::format_duration(recorded);
+            self.notes
+                .push(format!("keeping points for {time}, as the archive records; --shorten-keep applies --keep"));
+        }
     }
 
     /// Adds one page to a chain. Returns false if the chain has ended.
@@ -280,9 +335,10 @@ impl Follower {
         kv: &dyn Kv,
         bucket: &serde_json::Value,
     ) -> Result<bool, BackupError> {
-        if chain.rows.len() >= SEGMENT_BYTES {
+        if chain.rows.len() >= self.segment_bytes {
             self.store(chain).await?;
         }
+
         let fetched = self.fetch(kv, chain.header.as_ref().map(|header| header.cursor.clone())).await;
         let end = match &fetched {
             Err(BackupError::Cluster(error)) if error.reason() == Some(ErrorReason::CursorExpired) => {
@@ -293,8 +349,8 @@ impl Follower {
             _ => None,
         };
         // Keep the last moment before a change or an outage as a point, because a user will ask for it.
-        let ends_period =
-            fetched.as_ref().map_or(true, |fetched| chain.rows.is_empty() && !fetched.page.changes.is_empty());
+        let is_quiet = |fetched: &TimedPage| fetched.page.changes.is_empty() && fetched.coverage.complete;
+        let ends_period = fetched.as_ref().map_or(true, |fetched| chain.rows.is_empty() && !is_quiet(fetched));
         if (end.is_some() || ends_period) && chain.covers > chain.stored_covers() {
             self.store(chain).await?;
         }
@@ -302,16 +358,39 @@ impl Follower {
             self.notes.push(format!("chain {} has ended: {cause}", chain.name));
             return Ok(false);
         }
+
         let TimedPage { page, coverage, requested, received } = fetched?;
         let is_busy = page.changes.len() >= BUSY_CHANGES;
-        page.changes.into_iter().for_each(|change| segment::append_row(&mut chain.rows, change));
         let has_new_settings = chain.header.as_ref().is_some_and(|header| header.bucket != *bucket);
-        chain.header =
-            Some(Header { cursor: page.cursor, prefix: self.options.prefix.clone(), bucket: bucket.clone() });
-        chain.ends = chain.ends.max(received);
-        if coverage.complete {
-            chain.covers = Some(requested);
+        let mut omitted = chain.header.take().map_or_else(|| Some(Omitted::default()), |header| header.omitted);
+        for change in page.changes {
+            if omitted.as_mut().is_some_and(|omitted| omitted.add_change(&change)) {
+                let key = &change.key;
+                self.notes
+                    .push(format!("cannot archive {key}, a Redis collection above max_value; only a backup has it"));
+            }
+            segment::append_row(&mut chain.rows, change);
         }
+        chain.header = Some(Header {
+            cursor: page.cursor,
+            prefix: self.options.prefix.clone(),
+            bucket: bucket.clone(),
+            keep_ms: Some(self.options.keep.as_millis() as u64),
+            omitted,
+        });
+        chain.ends = chain.ends.max(received);
+        chain.stall = if coverage.complete {
+            chain.covers = Some(requested);
+            None
+        } else if !page.more {
+            // A majority has responded with all that it may report.
+            Some(Stall::LayoutChange)
+        } else if chain.first_point.is_none() {
+            Some(Stall::Scan)
+        } else {
+            Some(Stall::Backlog)
+        };
+
         let has_news =
             !chain.rows.is_empty() || has_new_settings || chain.stored_covers().is_none() && coverage.complete;
         let has_caught_up = coverage.complete || !page.more;
@@ -319,10 +398,16 @@ impl Follower {
         let silence = self.options.interval.saturating_mul(SILENT_INTERVALS).min(MAX_SILENCE);
         if (has_news && has_caught_up && !can_wait)
             || (self.is_finishing && coverage.complete)
-            || chain.head.is_none_or(|head| head.ends + silence <= chain.ends)
+            || chain.rows.len() >= self.segment_bytes
+            || chain.head().is_none_or(|head| head.ends + silence <= chain.ends)
         {
             self.store(chain).await?;
+            if self.has_lost_ancestor(chain).await {
+                self.abandon(&chain.name);
+                return Ok(false);
+            }
         }
+
         if has_caught_up {
             let pause = if is_busy { self.options.interval / 10 } else { self.options.interval };
             chain.due = (chain.due + pause).max(self.env.clock.now());
@@ -334,70 +419,123 @@ impl Follower {
     async fn store(&mut self, chain: &mut OpenChain) -> Result<(), BackupError> {
         let Some(header) = &chain.header else { return Ok(()) };
         let name = SegmentName {
-            sequence: chain.head.map_or(0, |head| head.sequence + 1),
+            sequence: chain.head().map_or(0, |head| head.sequence + 1),
             id: self.env.entropy.u64(),
-            parent: chain.head.map_or(0, |head| head.id),
+            parent: chain.head().map_or(0, |head| head.id),
             covers: chain.covers,
             ends: chain.ends,
         };
         let path = chain.name.path_of(&name);
         let encoded = segment::encode(&path, header, &chain.rows);
         let bytes = encoded.len() as u64;
+        self.is_at_store.store(true, Ordering::Relaxed);
         self.repository.put(&path, encoded).await?;
+
         if chain.first_point.is_none() {
             let stored = indicatif::HumanBytes(chain.scan_bytes + bytes);
             let state = if name.covers.is_some() { "has its first restore point" } else { "has no restore point yet" };
             self.notes.push(format!("chain {} {state}, after {stored}", chain.name));
         }
-        // An operator may have deleted the chain, or another follower pruned it while this one was paused.
-        if let Some(parent) = chain.head
-            && self.repository.store.head(&chain.name.path_of(&parent)).await.is_err()
-        {
-            self.next_upkeep = self.env.clock.now();
-        }
         chain.rows = Vec::new();
         chain.add_stored(name, bytes);
-        self.newest_point = name.covers.or(self.newest_point);
+        if name.covers.is_some() {
+            self.newest_point = name.covers;
+            self.has_lost_chain = false;
+        }
+        if let Some(archive) = &mut self.archive {
+            archive.latest = archive.latest.max(name.ends);
+        }
         Ok(())
     }
 
-    /// Abandons the chains that have lost a segment, and prunes a part of those that have expired.
-    async fn upkeep(&mut self) -> Result<(), BackupError> {
-        let FollowOptions { keep, ref bucket, .. } = self.options;
-        if let Some(open) = self.chains.first().filter(|_| self.next_upkeep <= self.env.clock.now()) {
-            self.next_upkeep = self.env.clock.now() + UPKEEP_INTERVAL.min(keep / 4);
-            let catalog = Catalog::of_cluster(&self.repository, &open.name.cluster, bucket).await?;
-            // Followers that start at the same moment find no chain to compare their prefixes with.
-            for twin in
-                catalog.chains.iter().filter(|chain| chain.name.number == open.name.number && chain.name != open.name)
-            {
-                self.newest_header(twin).await?;
-            }
-            // This time has been compared with the cluster's, unlike the clock's present reading.
-            let oldest = Wall(open.ends.0.saturating_sub(keep.as_millis() as u64));
-            let is_closed = |chain: &&Chain| self.chains.iter().all(|open| open.name != chain.name);
-            self.expired.clear();
-            for chain in catalog.expired(oldest).filter(is_closed) {
-                self.notes.push(format!("pruning chain {}", chain.name));
-                self.expired.extend(chain.segments.keys().map(|segment| chain.name.path_of(segment)));
-            }
-            self.chains.retain(|open| {
-                let stored = catalog.chains.iter().find(|chain| chain.name == open.name);
-                let is_whole = open.head.is_none_or(|head| {
-                    stored.is_some_and(|chain| chain.segments.contains_key(&head) && chain.lineage(head).is_ok())
-                });
-                if !is_whole {
-                    self.notes.push(format!("chain {} has ended: a segment is missing", open.name));
-                }
-                is_whole
-            });
+    /// Checks the two segments that go first: a rule that expires objects deletes the oldest, and a follower that prunes
+    /// while this one is paused deletes the newest. An audit checks the others, and these if the store refuses.
+    async fn has_lost_ancestor(&self, chain: &OpenChain) -> bool {
+        let ancestors = &chain.lineage[..chain.lineage.len().saturating_sub(1)];
+        let paths: Vec<_> =
+            ancestors.first().into_iter().chain(ancestors.last()).map(|end| chain.name.path_of(end)).collect();
+        let sizes = join_all(paths.iter().map(|path| self.repository.size_of(path))).await;
+        sizes.iter().any(|size| matches!(size, Ok(None)))
+    }
+
+    /// Gives up a chain that has lost a segment, together with its points.
+    fn abandon(&mut self, name: &ChainName) {
+        self.notes.push(format!("chain {name} has ended: a segment is missing"));
+        self.chains.retain(|chain| chain.name != *name);
+        self.newest_point = self.chains.iter().filter_map(OpenChain::stored_covers).max();
+        self.has_lost_chain = true;
+    }
+
+    fn checked_now(&self) -> Wall {
+        let (checked, checked_at) = self.checked_time;
+        checked + self.env.clock.now().since(checked_at)
+    }
+
+    fn start_audit(&mut self) {
+        let Some(archive) = &self.archive else { return };
+        let now = self.env.clock.now();
+        if self.audit.is_some() || now < self.next_audit {
+            return;
         }
-        // The newest go first, so that the rest of a chain stays whole.
-        let step = self.expired.split_off(self.expired.len().saturating_sub(PRUNE_STEP));
-        let deleted = self.repository.store.delete_stream(stream::iter(step.into_iter().rev().map(Ok)).boxed());
-        let deleted =
-            deleted.filter(|result| std::future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))));
-        deleted.try_for_each(async |_| Ok(())).await.map_err(|error| self.repository.error(&error))
+
+        let audit = Audit {
+            repository: Arc::clone(&self.repository),
+            cluster: archive.cluster.clone(),
+            bucket: self.options.bucket.clone(),
+            prefix: self.options.prefix.clone(),
+            open: self.chains.iter().map(|chain| (chain.name.clone(), chain.lineage.clone())).collect(),
+            now: self.checked_now(),
+            keep: self.options.keep,
+            shortens_keep: self.shortens_keep,
+        };
+        let (mut sender, receiver) = oneshot::channel();
+        self.audit = Some(receiver);
+        self.env.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                findings = audit.run() => drop(sender.send(findings)),
+            }
+        });
+    }
+
+    /// Acts on an audit that has ended. Fails if the archive belongs to another prefix.
+    fn take_findings(&mut self) -> Result<(), BackupError> {
+        let Some(received) = self.audit.as_mut().map(oneshot::Receiver::try_recv) else { return Ok(()) };
+        if matches!(received, Err(TryRecvError::Empty)) {
+            return Ok(());
+        }
+        self.audit = None;
+
+        let Ok(result) = received else { return Ok(()) };
+        let findings = match result {
+            Ok(findings) => findings,
+            Err(error @ BackupError::Archive(ArchiveError::OtherPrefix(_))) => {
+                self.chains.clear();
+                self.archive = None;
+                return Err(error);
+            }
+            Err(error) => {
+                self.notes.push(format!("cannot check or prune the archive: {error}"));
+                self.next_audit = self.env.clock.now() + AUDIT_RETRY_DELAY.min(self.options.keep / 4);
+                return Ok(());
+            }
+        };
+
+        let intervals = (findings.segments / SEGMENTS_PER_LISTING_PAGE).max(MIN_AUDIT_INTERVALS);
+        let pause = self.options.interval.saturating_mul(intervals as u32);
+        self.next_audit = self.env.clock.now() + pause.min(MAX_AUDIT_PAUSE).min(self.options.keep / 4);
+        if let Some(archive) = &mut self.archive {
+            archive.latest = archive.latest.max(findings.latest);
+        }
+
+        self.notes.extend(findings.pruned.iter().map(|name| format!("pruned chain {name}")));
+        for name in &findings.broken {
+            if self.chains.iter().any(|chain| chain.name == *name) {
+                self.abandon(name);
+            }
+        }
+        Ok(())
     }
 }
 

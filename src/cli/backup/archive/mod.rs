@@ -3,10 +3,13 @@
 //! A [`Follower`] appends segments to a chain. A [`Catalog`] knows from their names which times can be restored, and a
 //! [`Replay`] applies their rows. `docs/internals/archives.md` has the rules and the format.
 
+mod audit;
 mod catalog;
 mod error;
 mod follower;
 mod name;
+mod omitted;
+mod open_chain;
 mod replay;
 mod segment;
 #[cfg(test)]
@@ -17,5 +20,6 @@ pub mod unstable;
 pub(crate) use catalog::{Catalog, Chain, Moment, Point};
 pub(crate) use error::ArchiveError;
 pub(crate) use follower::{FollowOptions, Follower};
+pub(crate) use omitted::Omitted;
 pub(crate) use replay::{Difference, Replay, verify};
 pub(crate) use segment::{Header, KeyState};

@@ -167,13 +167,14 @@ pub(crate) async fn verify(
     repository: &Repository,
     chain: &Chain,
     meter: &Meter,
+    omitted: &mut super::Omitted,
 ) -> Result<Vec<ArchiveError>, BackupError> {
     let mut problems: Vec<_> = chain.missing_segments().collect();
     let segments: Vec<_> = chain.segments.keys().copied().collect();
     let mut downloads = download_all(repository, chain, &segments, meter);
     while let Some(downloaded) = downloads.next().await {
         match downloaded {
-            Ok(segment) => problems.extend(segment.decode().err()),
+            Ok(segment) => problems.extend(segment.decode().map(|(_, rows)| omitted.add_rows(&rows)).err()),
             // It was listed, so a follower has just pruned it.
             Err(BackupError::Archive(ArchiveError::Missing(_))) => {}
             Err(BackupError::Archive(problem)) => problems.push(problem),

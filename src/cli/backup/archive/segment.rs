@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use super::ArchiveError;
+use super::{ArchiveError, Omitted};
 use crate::cli::backup::download::read_object;
 use crate::cli::backup::{BackupError, Repository};
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
@@ -31,6 +31,12 @@ pub(crate) struct Header {
     pub(crate) prefix: String,
     /// The bucket's settings and indexes.
     pub(crate) bucket: serde_json::Value,
+    /// The time for which the archive keeps its points. Release 0.7.0 does not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keep_ms: Option<u64>,
+    /// The keys that the chain lacks up to here. Unknown in a chain that release 0.7.0 has extended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) omitted: Option<Omitted>,
 }
 
 /// One event of the feed. A delete has no siblings.

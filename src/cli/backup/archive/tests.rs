@@ -45,6 +45,14 @@ fn time_gets_the_newest_point_that_had_ended() {
 }
 
 #[test]
+fn period_ends_with_the_last_complete_page() {
+    let mut chain = chain("c", 1, &[10, 20]);
+    let last = chain.head();
+    chain.segments.insert(SegmentName { sequence: 2, id: 3, parent: last.id, ends: Wall(79_000), ..last }, 1);
+    assert_eq!(chain.periods(), [(Wall(11_000), Wall(21_000))]);
+}
+
+#[test]
 fn missing_point_is_not_replaced_by_an_older_one() {
     let mut catalog = Catalog { chains: vec![chain("c", 1, &[10, 20, 30, 40])] };
     catalog.chains[0].segments.retain(|segment, _| segment.sequence != 2);
@@ -95,7 +103,13 @@ fn every_changed_byte_and_another_name_are_detected() {
     assert_eq!(name::parse(&path), Some((chain.name.clone(), chain.head())));
     let mut rows = Vec::new();
     segment::append_row(&mut rows, Change::deleted(Key::new("k").unwrap()));
-    let header = Header { cursor: ChangeCursor::new("c"), prefix: String::new(), bucket: serde_json::Value::Null };
+    let header = Header {
+        cursor: ChangeCursor::new("c"),
+        prefix: String::new(),
+        bucket: serde_json::Value::Null,
+        keep_ms: None,
+        omitted: None,
+    };
     let bytes = segment::encode(&path, &header, &rows);
     let is_damaged =
         |bytes| matches!(Segment { path: path.clone(), bytes }.decode(), Err(ArchiveError::Damaged { .. }));

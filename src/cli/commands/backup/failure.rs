@@ -17,6 +17,9 @@ impl From<BackupError> for Failure {
                 "check the bucket, AWS_ENDPOINT_URL, AWS_REGION and the credentials, or on a slow link raise \
                  AWS_TIMEOUT; then run the command again",
             ),
+            BackupError::Credentials { .. } => {
+                (Exit::Failed, "correct or renew the AWS_ variables with the credentials, then run the command again")
+            }
             BackupError::NoDirectory(_) => {
                 (Exit::NotFound, "check the URL; `quorate backup create` makes the directory")
             }
@@ -80,6 +83,7 @@ const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
         }
         ArchiveError::NewerFormat(_) => (Exit::Failed, "use the release that the follower runs"),
         ArchiveError::OtherPrefix(_) => (Exit::Usage, "use one URL for each prefix"),
+        ArchiveError::Omitted(_) => (Exit::Failed, "protect those keys with `quorate backup create`"),
         ArchiveError::OldNode => (Exit::Failed, "upgrade the nodes to release 0.7.0 or later"),
         ArchiveError::ClockSkew(_) => (Exit::Failed, "correct the clock"),
     }

@@ -1,12 +1,15 @@
 //! `quorate backup list`.
 
+use std::time::Duration;
+
 use clap::Args;
 use comfy_table::Cell;
+use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 
 use super::{RepositoryArgs, absent_names};
-use crate::cli::backup::archive::{Catalog, Chain};
-use crate::cli::backup::{BackupError, Manifest, Record, Stored};
+use crate::cli::backup::archive::{ArchiveError, Catalog, Chain};
+use crate::cli::backup::{BackupError, Manifest, Record, Repository, Stored};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, json, print, size, state_cell, table, warn};
 use crate::kv::wire::date::rfc3339;
@@ -14,11 +17,14 @@ use crate::kv::wire::date::rfc3339;
 pub(super) const HELP: &str = "\
 Needs no running node. A backup is `complete`, `unfinished` while it runs or after an interruption, or `damaged` if its
 manifest is unreadable or a file is missing. Only `quorate backup verify` reads the files. ABSENT names the members
-that the backup has no part of. A second table has the periods to which `restore --at` can return a bucket.
+that the backup has no part of. A second table has the periods to which `restore --at` can return a bucket. A chain
+is `partial` if it lacks a large Redis collection.
 
 Examples:
   quorate backup list s3://backups/shop
   quorate backup list s3://backups/shop -o wide     with the clusters and configured buckets";
+
+const CONCURRENT_CHAINS: usize = 4;
 
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
@@ -91,7 +97,9 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
         .map(|(record, read)| Listed::new(record, read, &stored))
         .collect();
     backups.sort_by_key(|backup| (backup.began, backup.name));
-    let archives: Vec<_> = Catalog::of_all_buckets(&repository).await?.chains.iter().map(ListedChain::new).collect();
+    let chains = Catalog::of_all_buckets(&repository).await?.chains;
+    let archives = stream::iter(&chains).map(|chain| ListedChain::read(&repository, chain)).buffered(CONCURRENT_CHAINS);
+    let archives: Vec<_> = archives.collect().await;
     if args.output == Some(Format::Json) {
         return print(&json(&serde_json::json!({ "backups": backups, "archives": archives }))?);
     }
@@ -130,6 +138,10 @@ struct ListedChain {
     periods: Vec<Period>,
     /// The newest point has every write before this time.
     covers: Option<String>,
+    /// The retention that the chain records.
+    keep: Option<String>,
+    /// The keys that some of its points lack.
+    omitted: Vec<String>,
     problem: Option<String>,
 }
 
@@ -140,6 +152,29 @@ struct Period {
 }
 
 impl ListedChain {
+    /// Adds the contents of the newest segment's header to what the names show.
+    async fn read(repository: &Repository, chain: &Chain) -> Self {
+        let mut listed = Self::new(chain);
+        let (state, problem) = match chain.newest_header(repository).await {
+            Ok(header) => {
+                listed.keep =
+                    header.keep_ms.map(|ms| humantime::format_duration(Duration::from_millis(ms)).to_string());
+                let Some(omitted) = header.omitted.filter(|omitted| !omitted.is_empty()) else { return listed };
+                listed.omitted = omitted.names();
+                ("partial", format!("chain {} of {} is partial: {omitted}", listed.chain, listed.bucket))
+            }
+            // It was listed, so a follower has just pruned it.
+            Err(BackupError::Archive(ArchiveError::Missing(_))) => return listed,
+            Err(error @ BackupError::Archive(ArchiveError::Damaged { .. })) => ("damaged", error.to_string()),
+            Err(error) => ("unknown", error.to_string()),
+        };
+        if listed.state == "complete" {
+            listed.state = state;
+        }
+        listed.problem.get_or_insert(problem);
+        listed
+    }
+
     fn new(chain: &Chain) -> Self {
         let problem = chain.missing_segments().next().map(|missing| missing.to_string());
         let covers = chain.points().map(|point| point.covers).max().map(rfc3339);
@@ -160,6 +195,8 @@ impl ListedChain {
                 .map(|(from, to)| Period { from: rfc3339(from), to: rfc3339(to) })
                 .collect(),
             covers,
+            keep: None,
+            omitted: Vec::new(),
             problem,
         }
     }

@@ -6,6 +6,7 @@ mod endpoints;
 mod failure;
 mod fetch;
 mod follow;
+mod forget;
 mod list;
 mod load;
 mod original;
@@ -58,6 +59,9 @@ enum BackupCommand {
     /// Store a bucket's changes continuously, so that it can be restored to a time.
     #[command(after_help = follow::HELP)]
     Follow(follow::FollowArgs),
+    /// Stop warning about a bucket that is no longer archived.
+    #[command(after_help = forget::HELP)]
+    Forget(forget::ForgetArgs),
     /// List the backups and archives at a URL.
     #[command(after_help = list::HELP)]
     List(list::ListArgs),
@@ -97,7 +101,8 @@ pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
     match args.command {
         BackupCommand::Create(args) => Box::pin(create::create(args)).await,
         BackupCommand::Follow(args) => Box::pin(follow::follow(args)).await,
-        BackupCommand::List(args) => list::list(args).await,
+        BackupCommand::Forget(args) => Box::pin(forget::forget(args)).await,
+        BackupCommand::List(args) => Box::pin(list::list(args)).await,
         BackupCommand::Verify(args) => until_signal(Box::pin(verify::verify(args))).await,
         BackupCommand::Restore(args) => until_signal(Box::pin(restore::restore(args))).await,
         BackupCommand::Undo(args) => Box::pin(undo::undo(args)).await,

@@ -5,7 +5,7 @@ use clap::Args;
 use super::fetch::check_space;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, warn_of_absent};
-use crate::cli::backup::archive::{self, Catalog};
+use crate::cli::backup::archive::{self, ArchiveError, Catalog, Omitted};
 use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, check_spares, download, verify_part};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::Format;
@@ -15,7 +15,7 @@ use crate::protocol::types::escape;
 pub(super) const HELP: &str = "\
 Downloads each member's part, checks every file against its checksum, and reads every record. Needs no running node, and
 room for the largest part in TMPDIR. Without --name, it also reads every segment of the archives. The exit code is 1 if
-anything is damaged.
+anything is damaged, or if an archive lacks a large Redis collection.
 
 Examples:
   quorate backup verify s3://backups/shop                 the newest backup, and the archives
@@ -40,6 +40,9 @@ struct Verdict {
     intact: bool,
     absent: Vec<String>,
     problems: Vec<String>,
+    /// Whether the only problem is that a chain omits keys.
+    #[serde(skip)]
+    is_partial: bool,
     /// The amount that was read.
     #[serde(skip)]
     extent: String,
@@ -49,7 +52,8 @@ impl Verdict {
     fn text(&self) -> String {
         let name = escape::field(self.name.as_deref().unwrap_or_default());
         let lines: String = self.problems.iter().map(|problem| format!("  {}\n", escape::field(problem))).collect();
-        if self.intact { format!("{name}: ok ({})\n", self.extent) } else { format!("{name}: FAILED\n{lines}") }
+        let failure = if self.is_partial { "PARTIAL" } else { "FAILED" };
+        if self.intact { format!("{name}: ok ({})\n", self.extent) } else { format!("{name}: {failure}\n{lines}") }
     }
 }
 
@@ -83,6 +87,10 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
             "delete any changed object from the store, because later backups would share it, and create a new backup";
         return Err(Failure::new(Exit::Failed, format!("backup {name} is damaged"), next));
     }
+    if !is_intact && archives.iter().all(|verdict| verdict.intact || verdict.is_partial) {
+        let next = "nothing is damaged; protect those keys with `quorate backup create`";
+        return Err(Failure::new(Exit::Failed, "an archive lacks some keys", next));
+    }
     let next = "put the original back, or delete the damaged segment and restart the follower to begin a new chain";
     if is_intact { Ok(()) } else { Err(Failure::new(Exit::Failed, "an archive is damaged", next)) }
 }
@@ -91,10 +99,17 @@ async fn verify_archives(repository: &Repository) -> Result<Vec<Verdict>, Failur
     let mut verdicts = Vec::new();
     for chain in Catalog::of_all_buckets(repository).await?.chains {
         let meter = Meter::default();
-        let problems = with_progress("verify", &meter, archive::verify(repository, &chain, &meter)).await?;
+        let mut omitted = Omitted::default();
+        let mut problems =
+            with_progress("verify", &meter, archive::verify(repository, &chain, &meter, &mut omitted)).await?;
+        let is_partial = problems.is_empty() && !omitted.is_empty();
+        if !omitted.is_empty() {
+            problems.push(ArchiveError::Omitted(omitted));
+        }
         verdicts.push(Verdict {
             name: Some(format!("chain {} of {}", chain.name, chain.name.bucket)),
             intact: problems.is_empty(),
+            is_partial,
             absent: Vec::new(),
             problems: problems.iter().map(ToString::to_string).collect(),
             extent: format!("{} restore points, {}", chain.points().count(), size(chain.bytes())),
@@ -124,6 +139,7 @@ async fn verify_backup(repository: &Repository, name: String) -> Result<Verdict,
         intact: problems.is_empty(),
         absent: absent_names(&manifest).into_iter().map(str::to_owned).collect(),
         problems,
+        is_partial: false,
         extent: format!("{} parts, {} files, {}", manifest.parts.len(), manifest.files().count(), size(meter.total())),
     })
 }

@@ -1,4 +1,4 @@
-//! The requests with which a node prepares a snapshot, reads another's part of it, and announces a complete backup.
+//! The requests with which a node prepares a snapshot, reads another's part of it, and announces backups and archives.
 
 use bytes::Bytes;
 
@@ -56,6 +56,42 @@ pub(crate) struct BackupCompleted {
 
 impl Extension for BackupCompleted {
     const NAME: &'static str = "backup.completed";
+    type Reply = ();
+}
+
+/// The newest known report about the archive of one bucket and prefix.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ArchiveRecord {
+    /// The low half of the cluster ID, which a snapshot restore changes.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) cluster: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) bucket: String,
+    #[prost(string, tag = "3")]
+    pub(crate) prefix: String,
+    /// The time of the newest point in Unix milliseconds, or 0.
+    #[prost(uint64, tag = "4")]
+    pub(crate) covers: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) reported: u64,
+    #[prost(string, optional, tag = "6")]
+    pub(crate) stall: Option<String>,
+    #[prost(uint64, tag = "7")]
+    pub(crate) omitted_keys: u64,
+    /// Whether an operator has withdrawn the points up to `covers`.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_forgotten: bool,
+}
+
+/// Records for the receiver to merge. This is also their stored form.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ArchiveRecords {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) records: Vec<ArchiveRecord>,
+}
+
+impl Extension for ArchiveRecords {
+    const NAME: &'static str = "backup.archives";
     type Reply = ();
 }
 

@@ -42,6 +42,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "pages/overview.js",
     "pages/quorum.js",
     "pages/ring.js",
+    "parts/archives.js",
     "parts/basics.js",
     "parts/chart.js",
     "parts/confirm.js",

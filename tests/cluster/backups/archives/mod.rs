@@ -1,10 +1,12 @@
 //! Archives of real processes: `backup follow`, `restore --at` and `undo`.
 
+mod health;
 mod interruptions;
 mod model;
 mod operation;
 mod refusals;
 mod restore;
+mod stores;
 mod undo;
 
 use std::process::Command;
@@ -18,6 +20,8 @@ use tempfile::NamedTempFile;
 use super::{Cluster, Store};
 use crate::support::process::Process;
 use crate::support::wait::until;
+
+const ALL_BUCKETS: &str = "*";
 
 /// A running `backup follow`. A test that fails prints its log.
 struct Follower {
@@ -33,7 +37,8 @@ impl Follower {
 
     fn spawn(mut command: Command, bucket: &'static str) -> Self {
         let log = NamedTempFile::new().unwrap();
-        command.args(["--bucket", bucket, "--interval", "200ms"]).stderr(log.reopen().unwrap());
+        command.args(if bucket == ALL_BUCKETS { vec!["--all-buckets"] } else { vec!["--bucket", bucket] });
+        command.args(["--interval", "200ms"]).stderr(log.reopen().unwrap());
         Self { bucket, process: Process(command.spawn().unwrap()), log }
     }
 
