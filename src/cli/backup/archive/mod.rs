@@ -4,11 +4,14 @@
 //! [`Replay`] applies their rows. An [`Undo`] decides from the [`Timeline`] of each key.
 //! `docs/internals/archives.md` has the rules and the format.
 
+mod audit;
 mod catalog;
 mod error;
 mod follower;
 mod history;
 mod name;
+mod omitted;
+mod open_chain;
 mod replay;
 mod segment;
 #[cfg(test)]
@@ -22,6 +25,7 @@ pub(crate) use catalog::{Catalog, Chain, Moment, Point};
 pub(crate) use error::ArchiveError;
 pub(crate) use follower::{FollowOptions, Follower};
 pub(crate) use history::{EventKind, KeyHistory, Period};
+pub(crate) use omitted::Omitted;
 pub(crate) use replay::{Replay, verify};
 pub(crate) use segment::{Header, KeyState};
 pub(crate) use timeline::Timeline;

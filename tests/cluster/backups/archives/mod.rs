@@ -1,11 +1,13 @@
 //! Archives of real processes: `backup follow`, `restore --at` and `undo`.
 
+mod health;
 mod interruptions;
 mod model;
 mod operation;
 mod recovery;
 mod refusals;
 mod restore;
+mod stores;
 mod undo;
 
 use std::process::Command;
@@ -19,6 +21,8 @@ use tempfile::NamedTempFile;
 use super::{Cluster, Store};
 use crate::support::process::Process;
 use crate::support::wait::until;
+
+const ALL_BUCKETS: &str = "*";
 
 /// A running `backup follow`. A test that fails prints its log.
 struct Follower {
@@ -34,7 +38,8 @@ impl Follower {
 
     fn spawn(mut command: Command, bucket: &'static str) -> Self {
         let log = NamedTempFile::new().unwrap();
-        command.args(["--bucket", bucket, "--interval", "200ms"]).stderr(log.reopen().unwrap());
+        command.args(if bucket == ALL_BUCKETS { vec!["--all-buckets"] } else { vec!["--bucket", bucket] });
+        command.args(["--interval", "200ms"]).stderr(log.reopen().unwrap());
         Self { bucket, process: Process(command.spawn().unwrap()), log }
     }
 
