@@ -81,9 +81,9 @@ impl Retry {
         self.unknown |= error.outcome == Outcome::Unknown;
         self.may_have_applied |= error.outcome != Outcome::NotApplied;
         let again = transient && harmless && self.attempts < self.max_attempts;
-        // An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
-        let lacks_quorum = self.last.as_ref().is_some_and(|last| last.code == ErrorCode::QuorumUnavailable);
-        if error.code != ErrorCode::Unreachable || !lacks_quorum {
+        // An endpoint that is down says less than a serving node's answer, of which it is often the cause.
+        let is_answer = |error: &Error| !matches!(error.code, ErrorCode::Unreachable | ErrorCode::NotServing);
+        if error.code != ErrorCode::Unreachable || !self.last.as_ref().is_some_and(is_answer) {
             self.last = Some(error);
         }
         if again { RetryDecision::Again } else { RetryDecision::GiveUp(self.final_error()) }

@@ -130,8 +130,10 @@ export class Nodes {
       // The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
       mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
 
-      // An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
-      if (failure.code !== 'unreachable' || reported?.code !== 'quorum_unavailable') reported = failure;
+      // An endpoint that is down says less than a serving node's answer, of which it is often the cause.
+      if (!reported || failure.code !== 'unreachable' || ['unreachable', 'not_serving'].includes(reported.code)) {
+        reported = failure;
+      }
 
       const now = performance.now();
       deadline += Math.min(request.waitMs ?? 0, now - started);

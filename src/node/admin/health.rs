@@ -372,7 +372,7 @@ impl HealthCheck<'_> {
         if self.node.join_state() == JoinState::Serving && !self.node.peers.clock().now().is_right() {
             let text = "the other members have not confirmed this node's clock, so it forwards or refuses requests that \
                         involve an expiry; check the clocks, and start the members that are down; if those must stay \
-                        down, vouch for a right clock with `quorate confirm-clock`";
+                        down, vouch for a right clock with `quorate confirm-clock --node NAME`";
             list.add_with_command("clock_unconfirmed", text, "quorate doctor");
         }
         let unsynced = health.unsynced().len();

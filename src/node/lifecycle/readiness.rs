@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const UNCONFIRMED_CLOCK: &str = "this node refuses requests that involve an expiry, because no majority has confirmed its \
-                                 clock; start the members that are down, or run `quorate confirm-clock`";
+                                 clock; start the members that are down, or run `quorate confirm-clock --node NAME`";
 
 /// The reason that a serving node is not ready.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

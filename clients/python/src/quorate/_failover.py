@@ -139,9 +139,9 @@ class Nodes:
             # The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
             may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
 
-            # An endpoint that is down says less than a node's report of missing replicas, which it may be one of.
-            says_less = failure.code is ErrorCode.UNREACHABLE
-            if reported is None or not (says_less and reported.code is ErrorCode.QUORUM_UNAVAILABLE):
+            # An endpoint that is down says less than a serving node's answer, of which it is often the cause.
+            no_answer = (ErrorCode.UNREACHABLE, ErrorCode.NOT_SERVING)
+            if reported is None or failure.code is not ErrorCode.UNREACHABLE or reported.code in no_answer:
                 reported = failure
 
             now = time.monotonic()

@@ -53,7 +53,7 @@ pub(crate) struct Event {
     /// The time of the last of those changes.
     pub(crate) time: Period,
     /// The time before which there was none of them.
-    pub(super) unchanged_until: Wall,
+    pub(crate) unchanged_until: Wall,
     /// The key of its row in the temporary store. Values stay there, because a key can have many.
     row: Option<Bytes>,
 }

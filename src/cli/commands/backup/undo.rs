@@ -60,7 +60,7 @@ pub(super) struct UndoArgs {
     /// A time about ten seconds before the mistake, such as 2027-01-31T14:02:00Z or '10m ago'.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     from: Wall,
-    /// A time a few seconds after the mistake, or `now`.
+    /// A time about ten seconds after the mistake, or `now`.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to: Wall,
     /// Only bring back the keys that have lost their value, each with its newest archived one.
@@ -214,6 +214,14 @@ fn purge_failure(unplaced: UnplacedPurge, period: Period) -> Failure {
 /// Shows the plan, and on a terminal asks before any value is replaced.
 fn approve(plan: &Plan, args: &UndoArgs) -> Result<(), Failure> {
     note(&format!("plan: {plan}"));
+    if plan.may_be_outdated > 0 {
+        let text = format!(
+            "for {} of these keys, the archive has no point in the ten seconds before the delete; their values lack any write \
+             since the last point",
+            plan.may_be_outdated
+        );
+        warn("warning:", &text);
+    }
     if plan.overwrite + plan.delete == 0 {
         return Ok(());
     }
@@ -233,7 +241,7 @@ fn check_result(totals: &BTreeMap<Action, u64>, plan: &Plan) -> Result<(), Failu
     }
 
     let (Some(count), Some(wider)) = (totals.get(&Action::Unproven), plan.proving_period) else { return Ok(()) };
-    let text = format!("{count} keys were left alone, because they may also have changed outside the period");
+    let text = format!("{count} of the keys may also have changed outside the period, and stay as they are");
     let next = format!(
         "to bring back those that were deleted, use {}; to revert all, use that period without --only-deleted, or add \
          --accept-gap",

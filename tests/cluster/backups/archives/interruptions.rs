@@ -52,6 +52,9 @@ async fn stopped_undo_loses_no_sibling_and_an_unknown_period_is_refused() {
     fail(undo(&from, &to), 1, "only some of its earlier siblings");
 
     until("the newest point is over ten seconds old", async || clock.now().since(stopped).as_secs() > 10).await;
+    cluster.run("delete carts --prefix k299 --yes");
+    let late = format!("undo --bucket carts --only-deleted --from {from} --to now --prefix k299 --dry-run");
+    fail(cluster.backup(&store, &late), 0, "no point in the ten seconds before the delete");
     let in_outage = mark_time().await;
     model.purge(&cluster);
     let mut followers = [Follower::start(&cluster, &store, "carts")];

@@ -5,6 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -15,6 +16,9 @@ use crate::cli::support::output::{Exit, Failure};
 use crate::platform::env::Env;
 use crate::protocol::types::Wall;
 
+/// Twice the default interval of a follower.
+const MAX_GAP: Duration = Duration::from_secs(10);
+
 #[derive(Default, Serialize)]
 pub(super) struct Plan {
     /// The keys without a value that get one.
@@ -22,6 +26,8 @@ pub(super) struct Plan {
     pub(super) overwrite: u64,
     pub(super) delete: u64,
     skip: u64,
+    /// The keys to restore whose last writes before their delete may be unknown.
+    pub(super) may_be_outdated: u64,
     /// The file with the values to overwrite and delete.
     pub(super) saved: Option<PathBuf>,
     /// A period in which no key would be unproven.
@@ -46,6 +52,8 @@ impl Plan {
             let history = history.map_err(BackupError::Local)?;
             let Some(key) = undo.plan(timeline, &history, now).map_err(BackupError::Local)? else { continue };
             plan.count(&key, undo.period);
+            let follows_gap = history.events.last().is_some_and(|last| last.unchanged_until + MAX_GAP < last.time.to);
+            plan.may_be_outdated += u64::from(undo.only_deleted && key.verdict == Verdict::Revert && follows_gap);
 
             if key.verdict == Verdict::Revert && !key.expected.values.is_empty() && !args.dry_run {
                 let file = match &mut file {
