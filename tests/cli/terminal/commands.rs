@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 47] = [
+const NO_SUCCESS_CASE: [(&str, &str); 48] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("touch", "would change the ETags of later cases; see clients/contract"),
@@ -54,6 +54,7 @@ const NO_SUCCESS_CASE: [(&str, &str); 47] = [
     ("backup verify", "needs a durable node; see tests/cluster/backups"),
     ("backup restore", "needs a durable node; see tests/cluster/backups"),
     ("backup follow", "runs until it is stopped; see tests/cluster/backups/archives"),
+    ("backup forget", "needs a follower; see tests/cluster/backups/archives"),
     ("backup history", "needs a follower; see tests/cluster/backups/archives"),
     ("backup undo", "needs a follower; see tests/cluster/backups/archives"),
     ("backup prune", "needs a durable node; see tests/cluster/backups"),
@@ -139,6 +140,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(3, "backup verify file:///nowhere"),
     expect_exit(3, "backup restore file:///nowhere --name monday"),
     expect_exit(2, "backup follow file:///nowhere --bucket carts --interval 1h"),
+    expect_exit(2, "backup forget --bucket a/b"),
     expect_exit(2, "backup history file:///nowhere --bucket carts ada --from yesterday"),
     expect_exit(2, "backup undo file:///nowhere --bucket carts --from 2020-01-31T14:02:00 --to now"),
     expect_exit(2, "backup prune file:///nowhere --keep 0"),
