@@ -15,7 +15,9 @@ use crate::protocol::types::Wall;
 pub(super) enum TimeError {
     #[error("\na time without a zone is ambiguous; add Z for UTC, or an offset such as +01:00")]
     NoZone,
-    #[error("\nexpected a time with seconds and a zone, such as 2027-01-31T14:02:00Z, or one like `10m ago`")]
+    #[error(
+        "\nexpected a time with seconds and a zone, such as 2027-01-31T14:02:00Z,\nor a relative one such as `10m ago`"
+    )]
     Malformed,
     #[error("\nthat time is in the future; it is now {}", rfc3339(*.0))]
     Future(Wall),
