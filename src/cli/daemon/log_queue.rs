@@ -1,5 +1,5 @@
-//! A bounded queue between the logging threads and stderr, so that a stalled log reader cannot stall the node. While
-//! the queue is full, new lines are dropped and counted. So are lines that cannot be written.
+//! A bounded queue between the logging threads and stderr, so that a stalled log reader cannot stall a node or a
+//! follower. While the queue is full, new lines are dropped and counted. So are lines that cannot be written.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-use crate::cli::support::output::Failure;
+use crate::cli::support::output::{Failure, set_stderr_queue};
 use crate::node::Node;
 use crate::protocol::types::sync::Mutex;
 
@@ -52,6 +52,7 @@ pub(crate) fn finish(result: Result<(), Failure>) -> ExitCode {
     let code = result.as_ref().map_or_else(|failure| ExitCode::from(failure.exit as u8), |()| ExitCode::SUCCESS);
     let (done, finished) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
+        set_stderr_queue(None);
         drop(writer);
         if let Err(failure) = result {
             failure.report();

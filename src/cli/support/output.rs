@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use serde::Serialize;
+use tracing_appender::non_blocking::NonBlocking;
 
 use super::degraded::degraded_label;
 pub(crate) use super::terminal::{OutputStyle, state_cell, table};
@@ -13,6 +14,9 @@ use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::NodeConfig;
 use crate::protocol::quorum::{Explain, ReplicaResult};
 use crate::protocol::types::escape;
+use crate::protocol::types::sync::Mutex;
+
+static STDERR_QUEUE: Mutex<Option<NonBlocking>> = Mutex::new(None);
 
 /// Exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -270,7 +274,16 @@ fn with_label(coloured: &str, word: &str, text: &str, paint: OutputStyle) -> Str
 
 /// Writes a line to stderr, ignoring errors because there is nowhere left to report them.
 fn write_stderr(text: &str) {
-    let _gone = writeln!(std::io::stderr().lock(), "{}", escape::rendered(text));
+    let line = format!("{}\n", escape::rendered(text));
+    let _gone = match &mut *STDERR_QUEUE.lock() {
+        Some(queue) => queue.write_all(line.as_bytes()),
+        None => std::io::stderr().write_all(line.as_bytes()),
+    };
+}
+
+/// Sends later messages through a queue, or with `None` straight to stderr.
+pub(crate) fn set_stderr_queue(queue: Option<NonBlocking>) {
+    *STDERR_QUEUE.lock() = queue;
 }
 
 /// Serializes a value as pretty-printed JSON with a trailing newline.

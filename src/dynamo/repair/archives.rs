@@ -101,10 +101,18 @@ impl Archives {
             stall: report.stall.map(|stall| stall.as_str().to_owned()),
             omitted_keys: report.omitted_keys,
             is_forgotten: false,
+            is_lost: report.stall == Some(Stall::MissingSegment),
         };
-        // The loss of a chain must replace the record of its points.
-        if report.stall == Some(Stall::MissingSegment) {
-            record.covers = self.table.lock().get(&key_of(&record)).map_or(0, |known| known.covers);
+
+        // A follower that fails may know no point, or only an old one. Its report must still replace the known record.
+        if report.stall.is_some()
+            && let Some(known) = self.table.lock().get(&key_of(&record))
+            && (record.covers..=now + MAX_AGE_MS).contains(&known.covers)
+        {
+            record.is_lost |= known.covers > record.covers && (known.is_lost || known.is_forgotten);
+            record.covers = known.covers;
+            record.reported = record.reported.max(known.reported + 1);
+            record.omitted_keys = record.omitted_keys.max(known.omitted_keys);
         }
 
         if !self.merge(vec![record.clone()]) {
@@ -114,7 +122,7 @@ impl Archives {
         Ok(())
     }
 
-    /// Hides a bucket's archives until a follower reports a later point.
+    /// Hides a bucket's archives until a follower reports a later point, or that it fails.
     pub(crate) async fn forget(self: &Arc<Self>, bucket: &Bucket) {
         let now = self.now();
         let mut records = self.records();
@@ -235,10 +243,10 @@ fn has_room(table: &Table, new: &ArchiveRecord) -> bool {
 }
 
 fn view_of(record: ArchiveRecord, now: u64) -> ArchiveView {
-    let ArchiveRecord { bucket, prefix, covers, reported, omitted_keys, .. } = record;
+    let ArchiveRecord { bucket, prefix, covers, reported, omitted_keys, is_lost, .. } = record;
     let parse = |name: String| Stall::ALL.into_iter().find(|stall| stall.as_str() == name).unwrap_or(Stall::Unknown);
     let stall = record.stall.map(parse);
-    let has_point = covers > 0 && stall != Some(Stall::MissingSegment);
+    let has_point = covers > 0 && !is_lost;
     let state = if !has_point || now.abs_diff(covers) > MAX_AGE_MS {
         ArchiveState::Behind
     } else if omitted_keys > 0 {

@@ -9,21 +9,18 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use super::name::{ChainName, SegmentName};
-use super::segment::Header;
+use super::segment::{Header, if_intact};
 use super::{ArchiveError, Catalog, Chain};
 use crate::cli::backup::{BackupError, Repository};
 use crate::protocol::types::{Bucket, Wall};
-
-/// Maximum number of a chain's forks whose retention is read.
-const MAX_TIPS: usize = 16;
 
 pub(super) struct Audit {
     pub(super) repository: Arc<Repository>,
     pub(super) cluster: String,
     pub(super) bucket: Bucket,
     pub(super) prefix: String,
-    /// The follower's chains, with the segments that it had stored before the audit.
-    pub(super) open: Vec<(ChainName, Vec<SegmentName>)>,
+    /// The follower's chains, with the names and sizes of the segments that it had stored before the audit.
+    pub(super) open: Vec<(ChainName, Vec<(SegmentName, u64)>)>,
     pub(super) now: Wall,
     pub(super) keep: Duration,
     /// Whether `keep` also applies to chains that record a longer time.
@@ -32,7 +29,7 @@ pub(super) struct Audit {
 
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The open chains that have lost a segment.
+    /// The open chains that have lost a segment or a part of one.
     pub(super) broken: Vec<ChainName>,
     pub(super) pruned: Vec<ChainName>,
     /// The number of listed segments, and the latest time in their names.
@@ -82,15 +79,15 @@ impl Audit {
         &self,
         catalog: &Catalog,
         name: &ChainName,
-        lineage: &[SegmentName],
+        lineage: &[(SegmentName, u64)],
     ) -> Result<bool, BackupError> {
         let listed = catalog.chains.iter().find(|chain| chain.name == *name);
-        for segment in lineage {
-            let is_missing = match listed.and_then(|chain| chain.segments.get(segment)) {
-                Some(bytes) => *bytes == 0,
-                None => self.repository.size_of(&name.path_of(segment)).await?.is_none(),
+        for (segment, stored_bytes) in lineage {
+            let bytes = match listed.and_then(|chain| chain.segments.get(segment)) {
+                Some(bytes) => Some(*bytes),
+                None => self.repository.size_of(&name.path_of(segment)).await?,
             };
-            if is_missing {
+            if bytes != Some(*stored_bytes) {
                 return Ok(true);
             }
         }
@@ -103,11 +100,7 @@ impl Audit {
             return Ok(true);
         }
 
-        let mut keep = self.keep;
-        for tip in chain.tips().into_iter().take(MAX_TIPS) {
-            let header = if_intact(chain.header_of(&self.repository, &tip).await)?;
-            keep = keep.max(Duration::from_millis(header.and_then(|header| header.keep_ms).unwrap_or(0)));
-        }
+        let keep = self.keep.max(chain.recorded_keep(&self.repository).await?);
         Ok(catalog.expired(self.time_before(keep)).any(|expired| expired.name == chain.name))
     }
 
@@ -127,14 +120,6 @@ impl Audit {
 
 pub(super) fn latest_time(catalog: &Catalog) -> Wall {
     catalog.chains.iter().map(|chain| chain.head().ends).max().unwrap_or_default()
-}
-
-/// Turns a missing or damaged segment into `None`.
-pub(super) fn if_intact(read: Result<Header, BackupError>) -> Result<Option<Header>, BackupError> {
-    match read {
-        Err(BackupError::Archive(ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => Ok(None),
-        read => read.map(Some),
-    }
 }
 
 /// Checks the header of the last chain. That decides which prefix a URL has, so exactly one of two followers continues.

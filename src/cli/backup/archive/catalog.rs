@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use object_store::path::Path;
 
 use super::name::{self, ARCHIVE, ChainName, SegmentName};
-use super::segment::{Header, Segment};
+use super::segment::{Header, Segment, if_intact};
 use super::{ArchiveError, Period};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::wire::date::rfc3339;
@@ -15,6 +15,9 @@ use crate::protocol::types::{Bucket, Wall};
 
 /// The largest distance between a time and its point that needs no `--accept-gap`.
 const MAX_GAP: Duration = Duration::from_secs(60);
+
+/// Maximum number of a chain's forks whose retention is read.
+const MAX_TIPS: usize = 16;
 
 /// The longest time after `covers` that a period may include.
 const MAX_OVERHANG: Duration = Duration::from_secs(1);
@@ -73,6 +76,21 @@ impl Chain {
 
     pub(crate) async fn newest_header(&self, repository: &Repository) -> Result<Header, BackupError> {
         self.header_of(repository, &self.head()).await
+    }
+
+    /// Returns the longest time for which a follower of this chain keeps points. An earlier segment stands in for a
+    /// damaged one.
+    pub(super) async fn recorded_keep(&self, repository: &Repository) -> Result<Duration, BackupError> {
+        let mut keep_ms = None;
+        for tip in self.tips().into_iter().take(MAX_TIPS) {
+            for (segment, _) in self.segments.range(..=tip).rev() {
+                if let Some(header) = if_intact(self.header_of(repository, segment).await)? {
+                    keep_ms = keep_ms.max(header.keep_ms);
+                    break;
+                }
+            }
+        }
+        Ok(Duration::from_millis(keep_ms.unwrap_or(0)))
     }
 
     /// Returns the last segment of each fork, newest first.

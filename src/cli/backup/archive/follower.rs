@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::audit::{Audit, Findings, check_prefix, if_intact, latest_time};
+use super::audit::{Audit, Findings, check_prefix, latest_time};
 use super::name::{ChainName, SegmentName};
 use super::open_chain::OpenChain;
-use super::segment::{self, Header};
+use super::segment::{self, Header, if_intact};
 use super::{ArchiveError, Catalog, Chain, Omitted};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::admin::archives::Stall;
@@ -289,6 +289,7 @@ impl Follower {
 
         let mut resumed = Vec::new();
         for (chain, header) in candidates {
+            self.adopt_keep(chain.recorded_keep(&self.repository).await?);
             let Some(header) = header else {
                 self.notes.push(format!("cannot continue chain {}: its newest segment is damaged", chain.name));
                 continue;
@@ -296,7 +297,6 @@ impl Follower {
             if header.prefix != self.options.prefix {
                 continue;
             }
-            self.adopt_keep(&header);
 
             let lineage = match chain.lineage(chain.head()) {
                 Ok(lineage) => lineage,
@@ -318,8 +318,7 @@ impl Follower {
         Ok(resumed)
     }
 
-    fn adopt_keep(&mut self, header: &Header) {
-        let recorded = Duration::from_millis(header.keep_ms.unwrap_or(0));
+    fn adopt_keep(&mut self, recorded: Duration) {
         if recorded > self.options.keep && !self.shortens_keep {
             self.options.keep = recorded;
             let time = humantime::format_duration(recorded);
@@ -433,7 +432,8 @@ impl Follower {
 
         if chain.first_point.is_none() {
             let stored = indicatif::HumanBytes(chain.scan_bytes + bytes);
-            let state = if name.covers.is_some() { "has its first restore point" } else { "has no restore point yet" };
+            let state =
+                if name.covers.is_some() { "has its first restore point" } else { "is still scanning the bucket" };
             self.notes.push(format!("chain {} {state}, after {stored}", chain.name));
         }
         chain.rows = Vec::new();
@@ -453,14 +453,14 @@ impl Follower {
     async fn has_lost_ancestor(&self, chain: &OpenChain) -> bool {
         let ancestors = &chain.lineage[..chain.lineage.len().saturating_sub(1)];
         let paths: Vec<_> =
-            ancestors.first().into_iter().chain(ancestors.last()).map(|end| chain.name.path_of(end)).collect();
+            ancestors.first().into_iter().chain(ancestors.last()).map(|(end, _)| chain.name.path_of(end)).collect();
         let sizes = join_all(paths.iter().map(|path| self.repository.size_of(path))).await;
         sizes.iter().any(|size| matches!(size, Ok(None)))
     }
 
     /// Gives up a chain that has lost a segment, together with its points.
     fn abandon(&mut self, name: &ChainName) {
-        self.notes.push(format!("chain {name} has ended: a segment is missing"));
+        self.notes.push(format!("chain {name} has ended: a segment is missing or truncated"));
         self.chains.retain(|chain| chain.name != *name);
         self.newest_point = self.chains.iter().filter_map(OpenChain::stored_covers).max();
         self.has_lost_chain = true;

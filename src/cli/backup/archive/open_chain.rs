@@ -13,8 +13,8 @@ const MIN_CHAIN_BYTES: u64 = 64 << 20;
 /// A chain that this follower extends.
 pub(super) struct OpenChain {
     pub(super) name: ChainName,
-    /// The stored segments, oldest first.
-    pub(super) lineage: Vec<SegmentName>,
+    /// The stored segments with their sizes, oldest first.
+    pub(super) lineage: Vec<(SegmentName, u64)>,
     /// The rows after them.
     pub(super) rows: Vec<u8>,
     /// The header and times of the next segment. The header is `None` before the first page.
@@ -55,13 +55,13 @@ impl OpenChain {
             self.scan_bytes += bytes
         }
         self.first_point = self.first_point.or(segment.covers);
-        self.lineage.push(segment);
+        self.lineage.push((segment, bytes));
         self.covers = segment.covers;
         self.ends = segment.ends;
     }
 
     pub(super) fn head(&self) -> Option<SegmentName> {
-        self.lineage.last().copied()
+        self.lineage.last().map(|(segment, _)| *segment)
     }
 
     pub(super) fn stored_covers(&self) -> Option<Wall> {

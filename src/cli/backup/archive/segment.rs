@@ -176,3 +176,11 @@ impl Segment {
         ArchiveError::Damaged { segment: self.path.to_string(), cause: cause.to_owned() }
     }
 }
+
+/// Turns a missing or damaged segment into `None`.
+pub(super) fn if_intact(read: Result<Header, BackupError>) -> Result<Option<Header>, BackupError> {
+    match read {
+        Err(BackupError::Archive(ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => Ok(None),
+        read => read.map(Some),
+    }
+}

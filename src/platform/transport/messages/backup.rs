@@ -81,6 +81,9 @@ pub(crate) struct ArchiveRecord {
     /// Whether an operator has withdrawn the points up to `covers`.
     #[prost(bool, tag = "8")]
     pub(crate) is_forgotten: bool,
+    /// Whether `covers` only orders the records, because no follower has that point any more.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_lost: bool,
 }
 
 /// Records for the receiver to merge. This is also their stored form.

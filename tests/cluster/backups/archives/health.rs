@@ -1,5 +1,8 @@
 //! An archive that does not protect a bucket says so: in the log, the metrics, `list`, `verify` and the cluster's status.
 
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use quorate::env::Env;
@@ -12,6 +15,7 @@ use crate::backups::contents::fault;
 use crate::backups::{Cluster, Store, add_elements, entries, fail, succeed};
 use crate::support::cpu;
 use crate::support::ports::free_addresses;
+use crate::support::process::Process;
 use crate::support::wait::until;
 
 async fn status_of(cluster: &Cluster, node: usize) -> Value {
@@ -47,6 +51,10 @@ fn follow_with_metrics(cluster: &Cluster, store: &Store, bucket: &'static str) -
 /// Returns the directories of the only bucket's chains.
 fn chain_directories(root: &Path) -> Vec<PathBuf> {
     entries(&(0..2).fold(root.join("archive"), |directory, _| entries(&directory).remove(0)))
+}
+
+fn truncate(segment: &Path) {
+    std::fs::File::options().write(true).open(segment).unwrap().set_len(10).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,6 +141,52 @@ async fn every_member_warns_of_an_old_point_until_it_is_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_shows_a_failing_follower_that_knows_no_point() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let cluster = Cluster::new(1, root.path()).start().await;
+    cluster.run("bucket set carts changes=true");
+    let shown_after = async |report: Value| {
+        let url = format!("http://{}/v1/buckets/carts/archive", cluster.servers[0].client_address());
+        let request = cluster.http.post(url).header("content-type", "application/json").body(report.to_string());
+        assert_eq!(request.send().await.unwrap().status(), 204);
+        let archive = &status_of(&cluster, 0).await["archives"][0];
+        (archive["newest_point"].clone(), archive["stall"].clone())
+    };
+    let point = |age_ms: u64| json!(rfc3339(Wall(Env::real().clock.wall().0 - age_ms)));
+
+    let newest = point(10_000);
+    assert_eq!(shown_after(json!({"newest_point": newest})).await, (newest.clone(), Value::Null));
+    assert_eq!(shown_after(json!({"stall": "store"})).await, (newest, json!("store")));
+
+    // Neither a lost point nor a forgotten one comes back.
+    assert_eq!(shown_after(json!({"stall": "missing_segment"})).await, (Value::Null, json!("missing_segment")));
+    assert_eq!(shown_after(json!({"stall": "scan"})).await, (Value::Null, json!("scan")));
+    let newest = point(5000);
+    assert_eq!(shown_after(json!({"newest_point": newest})).await, (newest, Value::Null));
+    cluster.run("backup forget --bucket carts");
+    assert_eq!(shown_after(json!({"stall": "store"})).await, (Value::Null, json!("store")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_stderr_does_not_stop_a_follower() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let store = Store::directory(root.path());
+    let cluster = Cluster::new(1, root.path()).start().await;
+    cluster.run("bucket set carts changes=true");
+
+    let (mut stderr, _unread) = UnixStream::pair().unwrap();
+    stderr.set_nonblocking(true).unwrap();
+    while stderr.write(b"x").is_ok() {}
+    stderr.set_nonblocking(false).unwrap();
+
+    let mut command = cluster.backup(&store, "follow --bucket carts --interval 200ms");
+    let _follower = Process(command.stderr(OwnedFd::from(stderr)).spawn().unwrap());
+    wait_for_archives(&cluster, 0, &["carts ok"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_collection_is_reported_everywhere() {
     let _cpu = cpu::shared().await;
     let root = tempfile::tempdir().unwrap();
@@ -209,7 +263,7 @@ async fn loss_of_any_segment_starts_a_new_chain() {
     let cluster = Cluster::new(1, root.path()).start().await;
     cluster.run("bucket set carts changes=true");
     let mut followers = [Follower::start(&cluster, &store, "carts")];
-    for (round, lost) in [0, 1].into_iter().enumerate() {
+    for (round, (lost, is_truncated)) in [(0, false), (1, false), (1, true)].into_iter().enumerate() {
         for key in 0..4 {
             cluster.send("PUT", &format!("carts/{round}-{key}"), "tea").await;
             wait_for_points(&store, &mut followers).await;
@@ -217,7 +271,11 @@ async fn loss_of_any_segment_starts_a_new_chain() {
         let chain = chain_directories(root.path()).into_iter().max().unwrap();
         let mut segments = entries(&chain);
         segments.sort();
-        std::fs::remove_file(&segments[lost]).unwrap();
+        if is_truncated {
+            truncate(&segments[lost]);
+        } else {
+            std::fs::remove_file(&segments[lost]).unwrap();
+        }
 
         let name = chain.file_name().unwrap().to_str().unwrap();
         followers[0].wait_for_log(&format!("chain {name} has ended: a segment is missing")).await;
@@ -225,7 +283,7 @@ async fn loss_of_any_segment_starts_a_new_chain() {
     }
     wait_for_points(&store, &mut followers).await;
     succeed(cluster.backup(&store, "restore --bucket carts --into copy --at latest"));
-    assert_eq!(cluster.export("copy").len(), 8);
+    assert_eq!(cluster.export("copy").len(), 12);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,12 +295,23 @@ async fn shorter_keep_prunes_only_on_request() {
     cluster.run("bucket set carts changes=true");
     let follow = |options: &str| [Follower::spawn(cluster.backup(&store, &format!("follow {options}")), "carts")];
     let mut followers = follow("--keep 7d");
-    wait_for_points(&store, &mut followers).await;
+    let extend_twice = async |followers: &mut [Follower]| {
+        for _ in 0..2 {
+            cluster.send("PUT", "carts/anna", "tea").await;
+            wait_for_points(&store, followers).await;
+        }
+    };
+    extend_twice(&mut followers).await;
     let first = chains(&store)[0]["chain"].clone();
     cluster.run("bucket purge carts --yes");
     followers[0].wait_for_log("starting chain 2-").await;
-    wait_for_points(&store, &mut followers).await;
+    extend_twice(&mut followers).await;
     drop(followers);
+
+    // The newest segments record the time too, but a follower must not depend on them.
+    for chain in chain_directories(root.path()) {
+        truncate(entries(&chain).iter().filter(|file| !file.to_str().unwrap().contains('#')).max().unwrap());
+    }
 
     let mut followers = follow("--keep 2s");
     let clock = Env::real().clock;
@@ -250,7 +319,7 @@ async fn shorter_keep_prunes_only_on_request() {
     until("twice that time has passed", async || clock.now().since(started).as_secs() >= 4).await;
     wait_for_points(&store, &mut followers).await;
     let listed = chains(&store);
-    assert!(listed[0]["chain"] == first && listed.iter().all(|chain| chain["keep"] == "7days"), "{listed:?}");
+    assert!(listed[0]["chain"] == first && listed.last().unwrap()["keep"] == "7days", "{listed:?}");
     assert!(followers[0].log().contains("--shorten-keep"));
     drop(followers);
 

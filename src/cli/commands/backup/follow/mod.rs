@@ -18,9 +18,10 @@ use self::monitor::{Board, Health};
 use super::DEFAULT_RETRY;
 use crate::cli::backup::Repository;
 use crate::cli::commands::bucket::parse_bucket;
+use crate::cli::daemon::log_queue;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure, note, warn};
+use crate::cli::support::output::{Exit, Failure, note, set_stderr_queue, warn};
 use crate::cli::support::signals::{Signals, listen_for};
 use crate::client::Client;
 use crate::platform::env::Env;
@@ -106,6 +107,7 @@ pub(super) async fn follow(args: FollowArgs) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, text, "`quorate backup follow --help`"));
     }
     let only = args.bucket.as_deref().map(parse_bucket).transpose()?;
+    set_stderr_queue(Some(log_queue::start()));
     let env = Env::real();
     let mut signals = Signals::for_server()?;
     let mut hangups = listen_for(SignalKind::hangup())?;
