@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(120);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls `condition` until it holds, and panics at the deadline. The interval grows, so a long wait costs little CPU.

@@ -190,7 +190,7 @@ impl Tracker {
                 let mut tables = self.tables.lock();
                 match tables.get_mut(&database).filter(|table| !table.readers.is_empty()) {
                     Some(table) => {
-                        if changes.as_ref().is_some_and(|changes| !changes.keys.is_empty()) {
+                        if changes.as_ref().is_none_or(|changes| changes.reset || !changes.keys.is_empty()) {
                             table.readers.retain(|_, reader| self.may_stay(reader, &bucket));
                         }
                         table.apply(changes.as_ref(), self.env.clock.wall());

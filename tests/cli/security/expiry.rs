@@ -3,10 +3,13 @@
 use std::io::Write;
 use std::net::TcpStream;
 
+use quorate::env::Env;
+
 use super::site::{Site, TOKENS, eventually, reload, wait_for_log};
 use crate::support::cpu;
 use crate::support::ports::reserve;
 use crate::support::redis::Connection;
+use crate::support::wait::DEADLINE;
 
 const METRICS: &str = r#"curl -s -H "Authorization: Bearer $(cat root.token)" $ADMIN/metrics"#;
 
@@ -85,8 +88,9 @@ async fn expiry_ends_open_connections_streams_and_waits() {
     root.call("PUBLISH news private").await;
     root.expect(&[("SET private v", "OK"), ("RPUSH jobs job", "1")]).await;
     assert!(waiter.reply().await.unwrap().starts_with("-NOAUTH"));
+    let env = Env::real();
     for connection in [&mut subscriber, &mut tracker] {
-        while let Ok(push) = connection.reply().await {
+        while let Ok(push) = env.timeout(DEADLINE, connection.reply()).await.expect("the connection stays open") {
             assert!(!push.contains("private"), "{push}");
         }
     }
