@@ -2,6 +2,9 @@
 //!
 //! Integers are fixed-width big endian, strings have a length byte, and lists have a count and an order that
 //! `Layout::new` checks. 1,000 members on 1,024 partitions take about 100 KiB.
+//!
+//! The first byte is the number of the *layout encoding*. Encodings 1 to 5 belong to the format versions of the same
+//! numbers (`docs/upgrade.md`). Format version 6 still uses encoding 5; encodings 6 and 7 belong to fleets.
 
 use std::collections::BTreeMap;
 
@@ -18,31 +21,31 @@ use super::{
 use crate::protocol::index::{IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_CLUSTER, check_name};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId, Wall};
 
-const FORMAT: u8 = 1;
-/// The same encoding, for a layout with a bucket kind or change feed that older releases lack. They refuse it, instead
+const PLAIN_ENCODING: u8 = 1;
+/// The same fields, for a layout with a bucket kind or change feed that older releases lack. They refuse it, instead
 /// of accepting ordinary or unlogged writes to that bucket.
-const FORMAT_WITH_KINDS: u8 = 2;
-/// The same encoding, for a layout with a bucket that may hold locks, which older releases would ignore.
-const FORMAT_WITH_TRANSACTIONS: u8 = 3;
-/// The same encoding, for a layout with a bucket that has only listed regions, or left a region while it was empty.
-const FORMAT_WITH_EXCLUSIONS: u8 = 4;
-/// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
+const ENCODING_WITH_KINDS: u8 = 2;
+/// The same fields, for a layout with a bucket that may hold locks, which older releases would ignore.
+const ENCODING_WITH_TRANSACTIONS: u8 = 3;
+/// The same fields, for a layout with a bucket that has only listed regions, or left a region while it was empty.
+const ENCODING_WITH_EXCLUSIONS: u8 = 4;
+/// The same fields, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
 /// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields. An index of
 /// version 2 adds 2 to its scope, and needs release 0.7.
-const FORMAT_WITH_TRAILER: u8 = 5;
-/// As format 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
-const FORMAT_OF_FLEET: u8 = 6;
-/// As format 6, with a [`LossScope`] after the mark: count of losses | bitmap of partitions | count, then bucket | bitmap.
-const FORMAT_WITH_LOSS_SCOPE: u8 = 7;
+const ENCODING_WITH_TRAILER: u8 = 5;
+/// As encoding 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
+const ENCODING_OF_FLEET: u8 = 6;
+/// As encoding 6, with a [`LossScope`] after the mark: count of losses | bitmap of partitions | count, then bucket | bitmap.
+const ENCODING_WITH_LOSS_SCOPE: u8 = 7;
 
-fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
+fn encoding_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
     if buckets.values().any(BucketSettings::needs_format_4) {
-        return FORMAT_WITH_EXCLUSIONS;
+        return ENCODING_WITH_EXCLUSIONS;
     }
     if buckets.values().any(BucketSettings::has_transactions) {
-        return FORMAT_WITH_TRANSACTIONS;
+        return ENCODING_WITH_TRANSACTIONS;
     }
-    if buckets.values().any(BucketSettings::needs_format_2) { FORMAT_WITH_KINDS } else { FORMAT }
+    if buckets.values().any(BucketSettings::needs_format_2) { ENCODING_WITH_KINDS } else { PLAIN_ENCODING }
 }
 
 /// Encodes a layout. An invalid `spec` may produce undecodable bytes.
@@ -50,10 +53,10 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
     let owners: usize = spec.regions.iter().map(|table| table.owners.len()).sum();
     let mut out = BytesMut::with_capacity(128 + 128 * spec.members.len() + 2 * owners + 64 * spec.buckets.len());
     out.put_u8(match trailer {
-        Some(Trailer { loss_scope: Some(_), .. }) => FORMAT_WITH_LOSS_SCOPE,
-        Some(Trailer { fleet: Some(_), .. }) => FORMAT_OF_FLEET,
-        Some(_) => FORMAT_WITH_TRAILER,
-        None => format_of(&spec.buckets),
+        Some(Trailer { loss_scope: Some(_), .. }) => ENCODING_WITH_LOSS_SCOPE,
+        Some(Trailer { fleet: Some(_), .. }) => ENCODING_OF_FLEET,
+        Some(_) => ENCODING_WITH_TRAILER,
+        None => encoding_of(&spec.buckets),
     });
     out.put_u64(spec.version);
     out.put_slice(&spec.parent.0);
@@ -187,7 +190,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if !(FORMAT..=FORMAT_WITH_LOSS_SCOPE).contains(&format) {
+    if !(PLAIN_ENCODING..=ENCODING_WITH_LOSS_SCOPE).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;
@@ -219,8 +222,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
-    let trailer = (format >= FORMAT_WITH_TRAILER).then(|| from.trailer(format, q)).transpose()?;
-    if trailer.is_none() && format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
+    let trailer = (format >= ENCODING_WITH_TRAILER).then(|| from.trailer(format, q)).transpose()?;
+    if trailer.is_none() && format != encoding_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
     if !from.0.is_empty() {
@@ -306,8 +309,8 @@ impl<'a> Reader<'a> {
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));
         }
-        let fleet = (format >= FORMAT_OF_FLEET).then(|| self.fleet()).transpose()?;
-        let loss_scope = (format == FORMAT_WITH_LOSS_SCOPE).then(|| self.loss_scope(q)).transpose()?;
+        let fleet = (format >= ENCODING_OF_FLEET).then(|| self.fleet()).transpose()?;
+        let loss_scope = (format == ENCODING_WITH_LOSS_SCOPE).then(|| self.loss_scope(q)).transpose()?;
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
         let trailer =
             Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes };
