@@ -32,6 +32,8 @@
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! `dynamo::coordinator::floor` enforces them.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -3,6 +3,9 @@
 //! `upload` copies a snapshot from the cluster into a [`Repository`], where a [`Manifest`] describes it, and `prune`
 //! removes what is no longer needed. `download` fetches a member's part, and [`Contents`] merges the parts into keys.
 //! `docs/internals/backups.md` describes the protocols. `archive` stores a bucket's change feed beside the backups.
+//!
+//! `dynamo::repair::backups` is the part that runs in a node, and `features::collections::restore` stores large
+//! collections.
 
 pub(crate) mod archive;
 mod contents;

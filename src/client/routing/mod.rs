@@ -3,6 +3,8 @@
 //! Routing only saves a hop and adds nodes to fail over to. Any node can serve any request, so an outdated table is
 //! harmless. No request waits for discovery: requests start it in the background, and use the configured endpoints
 //! until a member's address is confirmed. An idle client sends nothing.
+//!
+//! `node::requests::routing` supplies the table, and checks the routed requests.
 
 mod discovery;
 mod member;

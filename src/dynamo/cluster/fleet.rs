@@ -2,6 +2,9 @@
 //!
 //! This is the I/O for `ring::fleet`. `survey` queries the other instances, and a second task proposes the layouts that
 //! follow, so that a slow proposal cannot fence this member.
+//!
+//! `protocol::ring::changes::fleet` has the rules. An instance leaves, rejoins or serves as a guest in
+//! `node::lifecycle`, and `node::requests::fleet_gate` checks its requests.
 
 mod discovery;
 mod evacuation;

@@ -3,6 +3,9 @@
 //! The node that finds out stops serving, stores the evidence, and keeps sending it to the other members, which do the
 //! same. A member that starts gets it during its identity check. The stopped nodes admit no joiner, but still answer each
 //! other, so that their data can be exported.
+//!
+//! `node::lifecycle::membership_file` prevents most such clusters, and `node::buckets::second_cluster` recovers their
+//! keys.
 
 use std::time::Duration;
 

@@ -13,6 +13,9 @@
 //! A permit lasts only while the client waits. Writes abandoned by their clients are bounded by
 //! [`Limits::operations`](super::Limits), as are forwarded writes. For those the forwarding node has the permit,
 //! because two nodes waiting for each other's permits would deadlock.
+//!
+//! `protocol::pacing::concurrency` computes the limit. Memory has its own limits, in
+//! `dynamo::coordinator::record_memory`, `dynamo::coordinator::write_memory` and `server::listener::response_budget`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

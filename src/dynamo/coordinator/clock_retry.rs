@@ -2,6 +2,9 @@
 //!
 //! When a time service corrects one clock after another, the majority changes sides. Until the next heartbeats, every owner
 //! of a key may then take its own clock for the wrong one.
+//!
+//! `protocol::causality::clock_steps` and `dynamo::replica::requests::lead_log` remember what a retry needs after a
+//! step.
 
 use std::time::Duration;
 

@@ -4,6 +4,8 @@
 //! digest and fetch it from the relay. Each owner then handles an ordinary replica write and acknowledges it to the
 //! coordinator. A relay therefore never speaks for another replica, and the layout, GC and hint rules are those of a
 //! direct write. An owner that cannot get the record reports that, and the coordinator sends it directly.
+//!
+//! `dynamo::service::relay` is the receiving side.
 
 use std::time::Duration;
 

@@ -6,6 +6,8 @@
 //! Each rest has a limit, so every worker makes progress.
 //!
 //! Hint delivery and recovery never rest, because data lacks a replica until they finish.
+//!
+//! Its inputs are `protocol::pacing::demand` and `protocol::pacing::commit_latency`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,8 @@
 //! disks first (`preparation`), and a member whose clients have waited for [`MAX_PAUSE`] fails the round instead.
 //!
 //! Each member takes part in one snapshot at a time. After the copies, polling backs off to once per second.
+//!
+//! `node::offline` restores and verifies a snapshot.
 
 mod attendance;
 mod error;

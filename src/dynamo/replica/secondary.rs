@@ -6,6 +6,9 @@
 //!
 //! Both kinds of row are in [`Keyspace::Meta`]: [`meta_keys::INDEX_STATES`] | index ID has an [`IndexState`] as JSON, and [`meta_keys::INDEX_ENTRIES`] |
 //! index ID | entry is empty.
+//!
+//! `node::buckets::indexes` creates an index, `protocol::ring::settings::indexes` defines it, and
+//! `dynamo::repair::indexes` builds it. A query runs in `node::requests::query` and `dynamo::coordinator::list::query`.
 
 mod check;
 mod expiry;

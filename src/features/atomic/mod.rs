@@ -5,6 +5,8 @@
 //! `read` needs no proposer if a majority agrees. The messages of a transaction travel in `bundles`.
 //!
 //! The proposer is only a convention that avoids conflicts: any synced owner may safely propose.
+//!
+//! `datatypes::atomic` has the proposer's rules, and `protocol::causality::register` the acceptor's.
 
 mod acceptor;
 mod batch;

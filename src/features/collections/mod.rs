@@ -2,6 +2,9 @@
 //!
 //! `read` shows them to clients of other protocols than Redis. `flush` moves their buffers into pages, and `sweep` deletes
 //! the pages that no key refers to. All changes of pages are transactions.
+//!
+//! `datatypes::redis::collection` builds the collections from the trees of `datatypes::btree`, and
+//! `features::atomic::pages` loads their pages.
 
 mod flush;
 mod read;

@@ -4,6 +4,8 @@
 //! reads its keys, within the node's `memory`. It commits in one of
 //! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for. Attempts on
 //! hot keys take turns at `gates`.
+//!
+//! `datatypes::transactions` makes the decisions, and `kv::transaction` is the API.
 
 mod attempt;
 mod deadline;

@@ -1,4 +1,6 @@
 //! The API of cache buckets beyond get, put and delete: cache status, load leases and [`get_or_load`].
+//!
+//! `kv::handle::load` runs one call, and `features::cache::load` grants its lease.
 
 mod api;
 mod loader;

@@ -2,6 +2,9 @@
 //!
 //! A listener or the node describes each request once, as a [`Request`]. The [`Meter`] admits it, and a [`Metered`] guard
 //! times it. `features::usage` combines the meters of all nodes.
+//!
+//! `node::requests::observation` and `server::redis::metering` pass the requests through, and `features::usage` sums up
+//! the cluster.
 
 mod counters;
 mod hot;

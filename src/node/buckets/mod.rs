@@ -1,4 +1,7 @@
 //! The settings of buckets: `catalog` reads them, `changes` changes them, and the other modules check a change.
+//!
+//! `dynamo::cluster::buckets` spreads the gossiped settings, and `dynamo::cluster::fences` holds writes during a
+//! creation. A member that misses a change keeps its writes in `dynamo::replica::recovery::stranded`.
 
 pub(super) mod api;
 mod caches;

@@ -1,4 +1,7 @@
 //! Purges and deletes buckets, without losing the writes of members that miss the change (I-PURGE).
+//!
+//! Such a member notices its isolation in `dynamo::peers::contact`, and records its writes in
+//! `dynamo::replica::recovery::isolated_writes`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

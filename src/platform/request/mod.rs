@@ -2,6 +2,9 @@
 //!
 //! The options of a request are released types that cannot gain fields, so this travels in a task-local variable. A
 //! spawned task has no context unless it is given one.
+//!
+//! `dynamo::peers::trace` carries a trace to peers, `cli::daemon::traces` exports it, and `server::http::explain`
+//! returns the steps to a client.
 
 mod caller;
 mod spans;

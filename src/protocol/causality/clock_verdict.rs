@@ -5,6 +5,8 @@
 //! 3. A node whose clock is not known to be right compares it with the peers whose clocks are.
 //! 4. If two clocks that count as right differ, one has moved without a step. Neither counts until a majority decides.
 //! 5. An operator may vouch for a clock that these rules do not contradict.
+//!
+//! `dynamo::peers::clocks` supplies the heartbeats, and `dynamo::replica::clock_status` keeps the verdict.
 #![allow(unreachable_pub, reason = "the module is private without the feature `unstable`")]
 
 use std::time::Duration;

@@ -30,6 +30,8 @@
 //!
 //! A state has at most [`MAX_GC_ROUNDS`] rounds of [`MAX_KEYS_PER_ROUND`] keys. This module does no I/O: `replica`
 //! stores the state, and `repair` selects candidates and sends the requests.
+//!
+//! `dynamo::repair::gc` runs the rounds, among the members that `protocol::ring::changes::holders` names.
 
 mod codec;
 mod compat;

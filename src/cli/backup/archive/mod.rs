@@ -3,6 +3,9 @@
 //! A [`Follower`] appends segments to a chain. A [`Catalog`] knows from their names which times can be restored, and a
 //! [`Replay`] applies their rows. An [`Undo`] decides from the [`Timeline`] of each key.
 //! `docs/internals/archives.md` has the rules and the format.
+//!
+//! In a node, `features::feed::complete` proves that a page is complete, and `dynamo::repair::archives` keeps the
+//! reports of the followers.
 
 mod audit;
 mod catalog;

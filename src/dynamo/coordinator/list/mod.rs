@@ -11,6 +11,8 @@
 //!
 //! Limits: [`MAX_CONCURRENT_PAGES`] (then 503 `overloaded`), and the caller's key and byte limits per page. Each
 //! replica's share of a page is proportional to the partitions requested from it.
+//!
+//! `features::cache::list` lists caches, and `kv::folders` adds delimiters.
 
 mod assignment;
 mod calls;

@@ -4,6 +4,8 @@
 //! dot. Removing an entry drops the sibling, and the context keeps it from returning. Every update also leaves a
 //! **head**, a sibling that replaces the heads it saw and holds the key's expiry and its **ledger** of recent
 //! increments. `docs/internals/mergeable.md` explains the rules.
+//!
+//! `node::requests::mergeable` serves the requests.
 
 mod apply;
 mod context;

@@ -1,4 +1,4 @@
-//! Randomized interleavings of three owners and two GC drivers. They check the properties of the exhaustive model
+//! Randomized interleavings of three owners and two GC drivers. They check the properties of the bounded model
 //! (`tests/models/gc/`) on the real code, with several keys and reloads of the encoded state.
 
 mod laws;

@@ -3,6 +3,8 @@
 //!
 //! [`next_auto_change`] computes the change from the observations that the members agree on (see `agreement`); Paxos
 //! resolves concurrent proposals. All other changes need an operator command, which `status` suggests.
+//!
+//! `dynamo::cluster::auto_layout` proposes them, with the observations of `dynamo::cluster::member_watch`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

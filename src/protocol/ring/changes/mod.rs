@@ -14,7 +14,10 @@
 //! | `holders` | which members may store a partition's data |
 //! | `fleet` | the removals, loss marks and branches of an in-memory fleet |
 //!
-//! The model in `tests/models/chain` checks these rules exhaustively.
+//! The model in `tests/models/chain` checks these rules, within its bounds.
+//!
+//! `dynamo::cluster::layout_manager` applies these rules, `dynamo::cluster::consensus` chooses each layout, and
+//! `dynamo::repair::transfer` moves the data.
 
 pub mod auto;
 pub mod bootstrap;
