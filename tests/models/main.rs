@@ -1,4 +1,4 @@
-//! Model checks that explore every interleaving of a few nodes, within small bounds. Most models call the real code in
+//! Model checks that explore the interleavings of a few nodes, within small bounds. Most models call the real code in
 //! `quorate::causality`, `paxos`, `membership` and `ring`. Each model can also disable its rules one at a time and must
 //! then find a violation, which shows that the check is effective.
 //!
