@@ -59,10 +59,10 @@ fn delete_that_is_concurrent_with_a_step_cancels_all_shares() {
         step(&mut folder, concurrent);
 
         other.patch(Value::Null, at(concurrent * WINDOW - 1));
-        assert_eq!(
-            Replica { object: merged(&folder.object, &other.object), ..other.clone() }.value(5 * WINDOW),
-            json!(null)
-        );
+        let object = merged(&folder.object, &other.object);
+        let state = State::of(&object, Wall(START + 5 * WINDOW)).unwrap().unwrap();
+        assert!(state.lifetime.is_none() || state.has_outlived_delete(), "a client would read {}", state.to_json());
+
         other.patch(json!({"increment": 3}), at(concurrent * WINDOW + 1));
         folder.merge(&other);
         assert_eq!(folder.value(5 * WINDOW), json!(3));
