@@ -44,12 +44,20 @@ fn open_resources() -> (usize, usize) {
     (count("/proc/self/fd"), count("/proc/self/task"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeated_start_and_shutdown_leaks_nothing() {
-    let _cpu = cpu::exclusive().await;
+#[test]
+fn repeated_start_and_shutdown_leaks_nothing() {
+    let _cpu = cpu::exclusive_blocking();
     if crate::support::isolation::ran_in_child_process() {
         return;
     }
+
+    // The nodes write their membership files on the runtime's blocking pool, whose size would otherwise vary by round.
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(2).max_blocking_threads(1).thread_keep_alive(Duration::from_secs(3600));
+    runtime.enable_all().build().unwrap().block_on(start_and_stop_repeatedly());
+}
+
+async fn start_and_stop_repeatedly() {
     let addresses = free_addresses(10);
     let timeout = Duration::from_secs(60);
     let write = WriteOptions { timeout, ..WriteOptions::default() };
