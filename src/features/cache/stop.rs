@@ -25,7 +25,7 @@ impl Stop {
 }
 
 impl Cache {
-    /// Records that this node has begun to refuse its clients for good.
+    /// Records that this node will serve no further client requests.
     pub(crate) fn begin_stop(&self) {
         self.stop.has_begun.store(true, SeqCst);
     }

@@ -552,7 +552,10 @@ impl HealthCheck<'_> {
         let config = &self.node.config;
         let seeds = &config.node.seeds;
         let me = layout.member_by_store(self.node.replica.identity().store()).map(|index| layout.member(index));
-        if let Some(me) = me.filter(|_| layout.members().len() > 1 && self.node.may_bootstrap_alone()) {
+        if let Some(me) = me
+            && layout.members().len() > 1
+            && self.node.may_bootstrap_alone()
+        {
             list.add("no_seeds", no_seeds_message(me));
         }
         list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));

@@ -222,7 +222,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
-    let trailer = (format >= ENCODING_WITH_TRAILER).then(|| from.trailer(format, q)).transpose()?;
+    let trailer = if format >= ENCODING_WITH_TRAILER { Some(from.trailer(format, q)?) } else { None };
     if trailer.is_none() && format != encoding_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
@@ -309,8 +309,8 @@ impl<'a> Reader<'a> {
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));
         }
-        let fleet = (format >= ENCODING_OF_FLEET).then(|| self.fleet()).transpose()?;
-        let loss_scope = (format == ENCODING_WITH_LOSS_SCOPE).then(|| self.loss_scope(q)).transpose()?;
+        let fleet = if format >= ENCODING_OF_FLEET { Some(self.fleet()?) } else { None };
+        let loss_scope = if format == ENCODING_WITH_LOSS_SCOPE { Some(self.loss_scope(q)?) } else { None };
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
         let trailer =
             Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes };
