@@ -82,7 +82,7 @@ pub(crate) use upkeep::pressure::short_grace;
 pub(crate) use upkeep::scan::end_of_bucket;
 pub use upkeep::scrub::{Leaves, Scrubbed};
 
-use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
+use crate::platform::env::{Blocking, Buggify, Clock, Deadline, Env, rare_paths};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::ring::Grid;
@@ -505,15 +505,10 @@ impl Replica {
     /// Retries background work while a storage queue is full.
     pub(crate) async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
         &self,
-        job: impl Fn() -> F,
+        job: impl FnMut() -> F,
     ) -> Result<T, ReplicaError> {
-        loop {
-            match job().await {
-                Err(ReplicaError::Overloaded) => {}
-                done => return done,
-            }
-            self.inner.clock.sleep(OVERLOAD_BACKOFF).await;
-        }
+        let delay_after = |error: &_, _| matches!(error, ReplicaError::Overloaded).then_some(OVERLOAD_BACKOFF);
+        Deadline::after(&*self.inner.clock, Duration::MAX).retry(job, delay_after).await
     }
 
     /// Simulates a full storage queue when fault injection is enabled.

@@ -6,9 +6,11 @@
 
 pub mod bugs;
 pub(crate) mod compute;
+mod deadline;
 pub(crate) mod join;
 #[cfg(feature = "cli")]
 pub(crate) mod ordered;
+mod pages;
 pub mod rare_paths;
 #[cfg(feature = "unstable")]
 pub mod unstable;
@@ -30,6 +32,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+pub(crate) use self::deadline::Deadline;
+pub(crate) use self::pages::Pages;
 pub(crate) use self::unstable::Bug;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
@@ -145,8 +149,8 @@ impl Tasks {
     fn spawn_boxed(&self, future: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         let stopping = Arc::clone(&self.stopping);
-        let parent_stopping =
-            (!Arc::ptr_eq(&stopping, &self.parent_stopping)).then(|| Arc::clone(&self.parent_stopping));
+        let is_child = !Arc::ptr_eq(&stopping, &self.parent_stopping);
+        let parent_stopping = is_child.then(|| Arc::clone(&self.parent_stopping));
         let is_stopping =
             move || [&stopping].into_iter().chain(&parent_stopping).any(|flag| flag.load(Ordering::Acquire));
         let future = future.instrument(self.span.clone());
