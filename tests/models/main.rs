@@ -31,6 +31,7 @@ mod paxos;
 mod records;
 mod recovery;
 mod replica_recovery;
+mod shared_commit;
 mod snapshot;
 mod snapshot_majority;
 mod transactions;

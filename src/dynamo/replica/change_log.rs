@@ -223,7 +223,7 @@ impl Replica {
         let recorded = logs.missed_gc.lock().get(&partition).copied().unwrap_or(0);
         // A round that this store sealed too may have covered a bucket that it did not own then.
         let took_part =
-            sealed <= self.sealed(partition) && self.inner.buggify.breaks(bugs::FEED_TRUSTS_OTHER_BUCKETS_GC);
+            sealed <= self.gc().sealed(partition) && self.inner.buggify.breaks(bugs::FEED_TRUSTS_OTHER_BUCKETS_GC);
         if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }

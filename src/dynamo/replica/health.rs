@@ -16,7 +16,6 @@ use tokio::sync::watch;
 
 use super::disk_space::{DiskSpaceTracker, Reserve};
 use super::identity::partition_key;
-use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::pacing::CommitLatency;
 use crate::protocol::types::PartitionId;
@@ -233,7 +232,7 @@ impl Health {
     }
 
     /// Returns the progress that [`Self::save_resync_progress`] has stored since the partition was last flagged.
-    fn resync_progress(&self, storage: &dyn Storage, partition: PartitionId) -> Bytes {
+    pub(super) fn resync_progress(&self, storage: &dyn Storage, partition: PartitionId) -> Bytes {
         // A new token is visible before its flag is stored.
         let _marking = self.marking.lock();
         let flag = storage
@@ -246,7 +245,7 @@ impl Health {
 
     /// Stores a resync's progress behind the partition's flag, unless it was flagged again after `resync_token` was taken.
     /// Every release erases it when it sets or clears the flag. It needs no flush, because the log has the data first.
-    fn save_resync_progress(
+    pub(super) fn save_resync_progress(
         &self,
         storage: &dyn Storage,
         partition: PartitionId,
@@ -287,26 +286,5 @@ impl Health {
         drop(problems);
         self.changes.send_modify(|count| *count += 1);
         result
-    }
-}
-
-impl Replica {
-    /// Returns the stored progress of a partition's resync, which is empty at first. Take the resync token before.
-    pub(crate) async fn resync_progress(&self, partition: PartitionId) -> Result<Bytes, ReplicaError> {
-        self.run(partition, move |shard| shard.health.resync_progress(&*shard.storage, partition)).await
-    }
-
-    /// Stores the progress of the resync with this token.
-    pub(crate) async fn save_resync_progress(
-        &self,
-        partition: PartitionId,
-        resync_token: u64,
-        progress: Vec<u8>,
-    ) -> Result<(), ReplicaError> {
-        self.run(partition, move |shard| {
-            let saved = shard.health.save_resync_progress(&*shard.storage, partition, resync_token, &progress);
-            saved.map_err(|error| shard.commit_failed(&error))
-        })
-        .await?
     }
 }

@@ -310,7 +310,7 @@ impl Replica {
     #[must_use]
     pub fn refused_hints(&self) -> u64 {
         let kept = self.inner.hints.value_hints_by_epoch().into_iter();
-        kept.filter(|((partition, read), _)| Epoch(*read) < self.highest_known_sealed(*partition))
+        kept.filter(|((partition, read), _)| Epoch(*read) < self.gc().highest_known_sealed(*partition))
             .map(|(_, count)| count)
             .sum()
     }

@@ -4,7 +4,8 @@
 //! on their own threads (inline in simulation). This module enforces I-ACK (no write is acknowledged before it has the
 //! configured durability) and I-MINT (see `identity`), and never reports unreadable data as "not found" (see `health`).
 //!
-//! `requests` has the steps that clients wait for. `upkeep` and `recovery` have those that the workers in `repair` drive.
+//! `Replica` itself has the steps that clients wait for. Those that the workers in `repair` drive belong to its parts:
+//! `Upkeep`, `Gc` and `Recovery`.
 //! Ownership is in `cluster`, and quorums are in `coordinator`.
 
 mod activity;
@@ -26,12 +27,13 @@ mod requests;
 mod runner;
 mod secondary;
 mod shard;
+mod shared;
 mod shared_commit;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, MutexGuard};
 use std::sync::atomic::AtomicU32;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -70,6 +72,9 @@ pub(crate) use requests::read::{DigestRead, LocalRead};
 pub(crate) use requests::register::{Phase, Vote};
 pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub use shard::{MergeCause, MergeRequest};
+pub(crate) use upkeep::Upkeep;
+pub(crate) use upkeep::gc::Gc;
+pub(crate) use recovery::Recovery;
 pub use upkeep::audit::{Audit, audit};
 pub(crate) use upkeep::census::Size;
 pub(crate) use upkeep::class::bucket_prefix;
@@ -84,18 +89,18 @@ pub use upkeep::scrub::{Leaves, Scrubbed};
 
 use crate::platform::env::{Blocking, Buggify, Clock, Deadline, Env, rare_paths};
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
 use activity::Activity;
 use readers::Readers;
 use recovery::{compare, ingest, stranded};
-use replies::ReplySender;
-use requests::{list, queue_memory};
+use requests::queue_memory;
 use runner::{run_inline, run_on_thread};
 use shard::{Op, QUEUE, Shard};
-use shared_commit::SharedCommits;
-use upkeep::{census, class, expiry_holds, gc};
+use shared::Shared;
+use shared_commit::{MAX_WAIT, SharedCommits};
+use upkeep::{class, expiry_holds};
 
 #[cfg(feature = "backup")]
 pub(crate) use recovery::copied;
@@ -140,23 +145,11 @@ pub struct Replica {
 }
 
 struct Inner {
+    shared: Shared,
     grid: Grid,
     /// Signals that a write has left a bucket in the wrong Merkle tree.
     move_needed: Arc<Notify>,
-    storage: Arc<dyn Storage>,
-    identity: Arc<Identity>,
-    health: Arc<Health>,
-    hints: Arc<HintStats>,
-    gc_states: Arc<gc::GcStates>,
-    census: Arc<census::Census>,
-    conflicts: ConflictLog,
-    snapshotting: Arc<snapshot::Snapshotting>,
-    observers: observer::Observers,
-    change_logs: Arc<change_log::ChangeLogs>,
-    next_keys: Arc<list::NextKeys>,
-    indexes: secondary::SharedIndexes,
     stranded: stranded::StrandedBuckets,
-    metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     queue_memory: Arc<queue_memory::QueueMemory>,
     /// The timing of each shard, in the order of `queues`.
@@ -166,14 +159,45 @@ struct Inner {
     readers: Readers,
     /// Number of digest reads that missed the caches.
     digest_misses: AtomicU32,
-    isolated_writes: IsolatedWrites,
     buggify: Buggify,
     clock: Arc<dyn Clock>,
     expiry_grace: Duration,
     expiry_holds: Arc<expiry_holds::ExpiryHolds>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     blocking: Blocking,
-    durability: Durability,
+}
+
+impl std::ops::Deref for Inner {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+impl Inner {
+    /// Gives a shard its queue, and runs it on a storage thread with readers, or inline in simulation.
+    fn start_shard(&mut self, shard: Shard) -> std::io::Result<()> {
+        let name = format!("storage-{}", self.queues.len());
+        let (queue, ops) = mpsc::channel(QUEUE);
+        let activity = Activity::new(&self.clock);
+        let memory = Arc::clone(&self.queue_memory);
+        self.queues.push(queue);
+        self.shard_activity.push(Arc::clone(&activity));
+        self.key_facts.push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
+
+        if self.blocking == Blocking::Inline {
+            shard.env.tasks.clone().spawn(run_inline(shard, ops, activity, memory));
+            return Ok(());
+        }
+
+        let mut threads = self.threads.lock();
+        for _ in 0..READERS_PER_SHARD {
+            threads.push(self.readers.add(Arc::clone(&shard.storage), shard.replies.clone(), Activity::new(&self.clock))?);
+        }
+        threads.push(std::thread::Builder::new().name(name).spawn(move || run_on_thread(shard, ops, &activity, &memory))?);
+        Ok(())
+    }
 }
 
 /// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
@@ -222,110 +246,49 @@ impl Replica {
         options: &ReplicaOptions,
     ) -> Result<Self, StorageError> {
         ingest::undo_unfinished(&*storage)?;
-        let health = Arc::new(Health::open(&*storage, options.reserve)?);
-        check_power_loss(&*storage, &health, &identity, options)?;
-        let stranded = stranded::load(&*storage)?;
-        let isolated_writes = IsolatedWrites::load(&*storage)?;
+        let mut inner = Inner {
+            shared: Shared::open(env, Arc::clone(&storage), identity, metrics, options)?,
+            grid: Grid::new(options.partitions).unwrap_or_default(),
+            move_needed: Arc::default(),
+            stranded: stranded::load(&*storage)?,
+            queues: Vec::new(),
+            queue_memory: Arc::default(),
+            shard_activity: Vec::new(),
+            key_facts: Vec::new(),
+            readers: Readers::default(),
+            digest_misses: AtomicU32::new(0),
+            buggify: env.buggify.clone(),
+            clock: Arc::clone(&env.clock),
+            expiry_grace: options.max_clock_drift.max(options.idempotency_window),
+            expiry_holds: Arc::default(),
+            threads: Mutex::default(),
+            blocking: env.blocking,
+        };
+
         let recorded = class::load_classes(&*storage)?;
-        let hints = Arc::new(hints::open(&*storage, options)?);
-        metrics.hints.unreadable.inc_by(hints.unreadable());
-        let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
-        let conflicts = ConflictLog::new(env.clock.now());
-        let census = Arc::new(census::Census::open(&*storage, identity.boot(), options.partitions)?);
-        let indexes = Arc::new(arc_swap::ArcSwap::from_pointee(secondary::IndexSet::open(&*storage, identity.boot())?));
-        let move_needed = Arc::<Notify>::default();
-        let snapshotting = Arc::<snapshot::Snapshotting>::default();
-        let observers = observer::Observers::default();
-        let next_keys = Arc::new(list::NextKeys::new(options.partitions));
-        let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
-        let mut queues = Vec::new();
-        let mut shard_activity = Vec::new();
-        let mut key_facts = Vec::new();
-        let mut threads = Vec::new();
-        let mut readers = Readers::default();
-        let queue_memory = Arc::<queue_memory::QueueMemory>::default();
-        let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
-        for (index, committer) in SharedCommits::committers(&storage, options.threads.max(1)).into_iter().enumerate() {
-            let (queue, ops) = mpsc::channel(QUEUE);
-            let mut shard = Shard::new(
-                Arc::clone(&storage),
-                Arc::clone(&identity),
-                Arc::clone(&health),
-                Arc::clone(&hints),
-                Arc::clone(metrics),
-                env.clone(),
-                options,
-            );
-            shard.classes = Arc::new(class::Classes::new(recorded.clone(), Arc::clone(&move_needed)));
-            key_facts
-                .push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
-            shard.gc_states = Arc::clone(&books);
-            shard.census = Arc::clone(&census);
-            shard.conflicts = conflicts.clone();
-            shard.isolated_writes = isolated_writes.clone();
-            shard.snapshotting = Arc::clone(&snapshotting);
-            shard.observers = observers.clone();
-            shard.change_logs = Arc::clone(&change_logs);
-            shard.indexes = Arc::clone(&indexes);
-            shard.next_keys = Arc::clone(&next_keys);
-            let activity = Activity::new(&env.clock);
-            shard_activity.push(Arc::clone(&activity));
-            let memory = Arc::clone(&queue_memory);
-            match env.blocking {
-                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity, memory)),
-                Blocking::Threads => {
-                    shard.replies = ReplySender::through_runtime();
-                    shard.committer = (options.threads > 1).then_some(committer);
-                    for _ in 0..READERS_PER_SHARD {
-                        let reader =
-                            readers.add(Arc::clone(&storage), shard.replies.clone(), Activity::new(&env.clock));
-                        threads.push(reader.map_err(spawn_error)?);
-                    }
-                    let thread = std::thread::Builder::new().name(format!("storage-{index}"));
-                    let thread = thread.spawn(move || run_on_thread(shard, ops, &activity, &memory));
-                    threads.push(thread.map_err(spawn_error)?);
-                }
-            }
-            queues.push(queue);
+        let shares_commits = env.blocking == Blocking::Threads && options.threads > 1;
+        for committer in SharedCommits::committers(&storage, options.threads.max(1), MAX_WAIT) {
+            let classes = class::Classes::new(recorded.clone(), Arc::clone(&inner.move_needed));
+            let shard = Shard::new(env, &inner.shared, classes, shares_commits.then_some(committer), options);
+            inner.start_shard(shard).map_err(|error| StorageError::Io(format!("cannot start a storage thread: {error}")))?;
         }
-        let threads = Mutex::new(threads);
+
         if let Some(maintenance) = storage.maintenance() {
-            maintenance.wait_for_space(Some(Arc::clone(&health.space_waiters)));
+            maintenance.wait_for_space(Some(Arc::clone(&inner.health.space_waiters)));
         }
-        Ok(Self {
-            inner: Arc::new(Inner {
-                grid: Grid::new(options.partitions).unwrap_or_default(),
-                move_needed,
-                storage,
-                identity,
-                health,
-                hints,
-                gc_states: books,
-                census,
-                conflicts,
-                snapshotting,
-                observers,
-                change_logs,
-                next_keys,
-                indexes,
-                stranded,
-                isolated_writes,
-                metrics: Arc::clone(metrics),
-                queues,
-                queue_memory,
-                shard_activity,
-                key_facts,
-                readers,
-                digest_misses: AtomicU32::new(0),
-                buggify: env.buggify.clone(),
-                clock: Arc::clone(&env.clock),
-                expiry_grace: options.max_clock_drift.max(options.idempotency_window),
-                expiry_holds: Arc::default(),
-                threads,
-                blocking: env.blocking,
-                durability: options.durability,
-            }),
-        })
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    pub(crate) const fn upkeep(&self) -> Upkeep<'_> {
+        Upkeep { replica: self }
+    }
+
+    pub(crate) const fn gc(&self) -> Gc<'_> {
+        Gc { replica: self }
+    }
+
+    pub(crate) const fn recovery(&self) -> Recovery<'_> {
+        Recovery { replica: self }
     }
 
     /// Reports all later commits to `observer`. Observers are never removed.
@@ -421,37 +384,6 @@ impl Replica {
         let _ = self.run(place.partition, move |shard| shard.quarantine(&place, "its record cannot be decoded")).await;
     }
 
-    /// Marks a partition as synced. The caller must have merged every other replica's data, all read after it obtained
-    /// the token `resync_token` ([`Health::doubt`]). Returns false if the partition was marked unsynced again since.
-    pub async fn mark_synced(&self, partition: PartitionId, resync_token: u64) -> Result<bool, ReplicaError> {
-        self.run(partition, move |shard| {
-            shard
-                .health
-                .mark_synced(&*shard.storage, partition, resync_token)
-                .map_err(|error| ReplicaError::ReadOnly(error.to_string()))
-        })
-        .await?
-    }
-
-    /// Handles a peer's proof that this data directory was rolled back or cloned: marks all partitions unsynced and
-    /// starts a new incarnation.
-    pub async fn roll_back(&self) -> Result<(), ReplicaError> {
-        self.inner.metrics.replica.rollback_proofs.inc();
-        self.run(PartitionId(0), |shard| {
-            shard.roll_back().map_err(|failed| {
-                // Go read-only: writing under the old incarnation could reuse dots.
-                shard.enter_read_only(&failed);
-                ReplicaError::ReadOnly(failed.to_string())
-            })
-        })
-        .await?
-    }
-
-    /// Starts a new incarnation. Runs on a storage thread, because a hung disk must not block the runtime.
-    pub(crate) async fn renew_incarnation(&self, reason: Renewal) -> Result<(), ReplicaError> {
-        Ok(self.run(PartitionId(0), move |shard| shard.identity.renew(reason)).await??)
-    }
-
     /// Durably writes node state, such as layouts and peer records, to [`Keyspace::Meta`].
     pub async fn persist_meta(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
         self.run(PartitionId(0), move |shard| {
@@ -494,7 +426,7 @@ impl Replica {
         if clean && !self.inner.health.is_read_only() {
             self.inner.storage.flush()?;
             self.inner.identity.mark_clean()?;
-            self.flush_buffers();
+            self.upkeep().flush_buffers();
             Ok(())
         } else {
             self.inner.identity.block_writes(WriteBlockReason::Stopping);
@@ -559,25 +491,4 @@ impl Replica {
             }
         })
     }
-}
-
-/// Marks all partitions unsynced if a reboot may have lost writes acknowledged under `durability = "os"`. The previous
-/// run's setting decides. The flags are committed atomically with the new boot ID, so a crash cannot skip the check.
-fn check_power_loss(
-    storage: &dyn Storage,
-    health: &Health,
-    identity: &Identity,
-    options: &ReplicaOptions,
-) -> Result<(), StorageError> {
-    let opened = identity.opened();
-    let unflushed = storage.get(Keyspace::Meta, meta_keys::DURABILITY)?.is_some_and(|last| last[..] == *b"os");
-    let boot = storage.get(Keyspace::Meta, meta_keys::MACHINE_BOOT)?;
-    let restarted = boot.is_none_or(|last| last != options.machine_boot.as_bytes());
-    let doubtful = !opened.new && !opened.clean && unflushed && restarted;
-    let partitions: Vec<PartitionId> = (0..options.partitions).filter(|_| doubtful).map(PartitionId).collect();
-    let mut batch = Batch::new();
-    batch.put(Keyspace::Meta, meta_keys::MACHINE_BOOT, options.machine_boot.clone().into_bytes());
-    let durability: &[u8] = if options.durability == Durability::Os { b"os" } else { b"flush" };
-    batch.put(Keyspace::Meta, meta_keys::DURABILITY, durability.to_vec());
-    health.mark_unsynced(storage, &partitions, batch)
 }

@@ -20,33 +20,29 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::change_log::{Appended, ChangeLogs};
-use super::health::Health;
-use super::hints::{HintOp, HintStats, HintWork};
-use super::identity::{Identity, Renewal, WriteBlockReason};
+use super::change_log::Appended;
+use super::hints::{HintOp, HintWork};
+use super::identity::{Renewal, WriteBlockReason};
 use super::index::{index_digest, index_entry};
-use super::observer::{Observers, Reports};
+use super::observer::Reports;
 use super::place::Place;
 use super::recovery::bulk::BulkResult;
 use super::recovery::recent::RecentWrites;
-use super::recovery::snapshot::Snapshotting;
 use super::replies::ReplySender;
 use super::requests::client_write::{ClientWriteRequest, LocalWrite, VersionedWrite};
-use super::requests::conflict_log::ConflictLog;
 use super::requests::lead_log::LeadLog;
 use super::requests::register::{Added, Phase, Vote};
-use super::secondary::{ENTRIES_PER_JOB, IndexSet, SharedIndexes};
+use super::secondary::{ENTRIES_PER_JOB, IndexSet};
+use super::shared::Shared;
 use super::shared_commit::{CommitRole, Committer};
-use super::upkeep::census::{Census, Contribution};
+use super::upkeep::census::Contribution;
 use super::upkeep::class::{Classes, bucket_prefix_of};
 use super::upkeep::derived::Changes;
-use super::upkeep::gc::GcStates;
 use super::upkeep::leaves::{Element, LeafScan};
 use super::upkeep::scan::{ChunkRead, Running};
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
-use crate::platform::env::{Env, bugs};
-use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Batch, Committed, Durability, Keyspace, Storage, StorageError};
+use crate::platform::env::{Blocking, Env, bugs};
+use crate::platform::storage::{Batch, Committed, Durability, Keyspace, StorageError};
 use crate::protocol::causality::{
     self, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
 };
@@ -226,31 +222,17 @@ impl Prepared {
 }
 
 pub(super) struct Shard {
-    pub(super) storage: Arc<dyn Storage>,
-    pub(super) identity: Arc<Identity>,
-    pub(super) health: Arc<Health>,
-    pub(super) hints: Arc<HintStats>,
-    pub(super) metrics: Arc<Metrics>,
+    shared: Shared,
     pub(super) env: Env,
-    pub(super) durability: Durability,
     /// Number of partitions in the ring.
     pub(super) partitions: u32,
     pub(super) classes: Arc<Classes>,
-    pub(super) gc_states: Arc<GcStates>,
-    pub(super) census: Arc<Census>,
-    pub(super) conflicts: ConflictLog,
     pub(super) leads: LeadLog,
-    pub(super) isolated_writes: super::IsolatedWrites,
-    pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
     pub(super) replies: ReplySender,
     /// `None` if no other thread commits.
     pub(super) committer: Option<Committer>,
-    pub(super) observers: Observers,
-    pub(super) change_logs: Arc<ChangeLogs>,
-    pub(super) next_keys: Arc<super::requests::list::NextKeys>,
-    pub(super) indexes: SharedIndexes,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
     pub(super) chunk_reads: Running<ChunkRead>,
     pub(super) leaf_scans: Running<LeafScan>,
@@ -258,53 +240,47 @@ pub(super) struct Shard {
     pub(super) uncommitted_bytes: AtomicU64,
     /// Bytes of the stored records that the current batch has loaded.
     loaded_bytes: AtomicUsize,
+    /// The source of timestamps. The first write starts it from the stored lease, as does each that finds a new `era`.
     pub(super) clock: NodeClock,
-    pub(super) era: u64,
+    pub(super) era: Option<u64>,
+}
+
+impl std::ops::Deref for Shard {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
 }
 
 impl Shard {
     pub(super) fn new(
-        storage: Arc<dyn Storage>,
-        identity: Arc<Identity>,
-        health: Arc<Health>,
-        hints: Arc<HintStats>,
-        metrics: Arc<Metrics>,
-        env: Env,
+        env: &Env,
+        shared: &Shared,
+        classes: Classes,
+        committer: Option<Committer>,
         options: &ReplicaOptions,
     ) -> Self {
-        // A placeholder: the first write sees a different `era` and restarts the clock from the stored lease.
-        let clock = NodeClock::starting_after(Stamp(0));
-        let ReplicaOptions { durability, partitions, max_clock_drift: drift, .. } = *options;
+        let replies = match env.blocking {
+            Blocking::Threads => ReplySender::through_runtime(),
+            Blocking::Inline => ReplySender::default(),
+        };
         Self {
-            leads: LeadLog::new(&env.clock, drift),
-            storage,
-            identity,
-            health,
-            hints,
-            metrics,
-            env,
-            durability,
-            partitions,
-            classes: Arc::default(),
-            gc_states: Arc::default(),
-            census: Arc::default(),
-            conflicts: ConflictLog::default(),
-            isolated_writes: Default::default(),
-            snapshotting: Arc::default(),
-            drift,
-            replies: ReplySender::default(),
-            committer: None,
-            observers: Observers::default(),
-            change_logs: Arc::default(),
-            next_keys: Arc::default(),
-            indexes: Arc::default(),
+            shared: shared.clone(),
+            env: env.clone(),
+            partitions: options.partitions,
+            classes: Arc::new(classes),
+            leads: LeadLog::new(&env.clock, options.max_clock_drift),
+            drift: options.max_clock_drift,
+            replies,
+            committer,
             recent: Arc::default(),
             chunk_reads: Running::default(),
             leaf_scans: Running::default(),
             uncommitted_bytes: AtomicU64::new(0),
             loaded_bytes: AtomicUsize::new(0),
-            clock,
-            era: u64::MAX,
+            clock: NodeClock::starting_after(Stamp(0)),
+            era: None,
         }
     }
 

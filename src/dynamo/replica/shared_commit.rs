@@ -3,15 +3,16 @@
 //! A thread that is ready to commit waits for the threads that are known to have operations, but for at most
 //! [`MAX_WAIT`]. The last to arrive commits all the batches as one, and each thread returns that commit's result. A lone
 //! write therefore never waits, and a batch is acknowledged only after a commit that contained it (I-ACK).
+//!
+//! `tests/models/shared_commit.rs` compiles this file with loom's locks and its own store, so both come from `super`.
 
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use crate::platform::storage::{Batch, Durability, Storage, StorageError};
-use crate::protocol::types::sync::Mutex;
+use super::{Batch, Condvar, Durability, Mutex, MutexGuard, Storage, StorageError};
 
 /// Longest wait for a thread that is still preparing its batch, which may need disk reads.
-const MAX_WAIT: Duration = Duration::from_micros(500);
+pub(super) const MAX_WAIT: Duration = Duration::from_micros(500);
 
 /// The commits of a store's storage threads.
 pub(super) struct SharedCommits {
@@ -53,11 +54,7 @@ pub(super) struct Committer {
 }
 
 impl SharedCommits {
-    pub(super) fn committers(storage: &Arc<dyn Storage>, threads: usize) -> Vec<Committer> {
-        Self::with_max_wait(storage, threads, MAX_WAIT)
-    }
-
-    fn with_max_wait(storage: &Arc<dyn Storage>, threads: usize, max_wait: Duration) -> Vec<Committer> {
+    pub(super) fn committers(storage: &Arc<dyn Storage>, threads: usize, max_wait: Duration) -> Vec<Committer> {
         let state = State { threads: (0..threads).map(|_| ThreadState::Idle).collect(), batch: Batch::new() };
         let commits = Arc::new(Self {
             storage: Arc::clone(storage),
@@ -80,6 +77,7 @@ impl SharedCommits {
             }
         }
         drop(state);
+
         let mut outcome = Outcome { commits: self, result: None };
         outcome.result = Some(self.storage.commit(batch, Durability::Flush).map(drop));
     }
@@ -127,11 +125,13 @@ impl Committer {
         let mut state = commits.state.lock();
         state.batch.append(batch);
         state.threads[self.thread] = ThreadState::Waiting;
+
         let is_waiting = |state: &State| matches!(state.threads[self.thread], ThreadState::Waiting);
         let is_running = |state: &State| state.threads.iter().any(|thread| matches!(thread, ThreadState::Committing));
         let more_may_come = |state: &State| {
             state.threads.iter().any(|thread| matches!(thread, ThreadState::Preparing | ThreadState::Done(_)))
         };
+
         let mut has_waited = false;
         loop {
             if let ThreadState::Done(result) = &state.threads[self.thread] {
@@ -139,9 +139,11 @@ impl Committer {
                 state.threads[self.thread] = ThreadState::Preparing;
                 return result.map(|()| role);
             }
+
             state = if is_running(&state) {
                 commits.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
-            } else if more_may_come(&state) && !std::mem::replace(&mut has_waited, true) {
+            } else if more_may_come(&state) && !has_waited {
+                has_waited = true;
                 let waits = |state: &mut State| is_waiting(state) && more_may_come(state);
                 let waited = commits.changed.wait_timeout_while(state, commits.max_wait, waits);
                 waited.unwrap_or_else(PoisonError::into_inner).0
@@ -151,102 +153,5 @@ impl Committer {
                 commits.state.lock()
             };
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::platform::env::Entropy;
-    use crate::platform::storage::Keyspace;
-    use crate::platform::storage::memory::{Faults, MemoryDisk};
-
-    /// A wait that a test would not survive.
-    const FOREVER: Duration = Duration::from_secs(86_400);
-
-    fn open() -> (MemoryDisk, Arc<dyn Storage>) {
-        let disk = MemoryDisk::new(Arc::new(Entropy::seeded(1)));
-        let storage = Arc::new(disk.open().unwrap());
-        (disk, storage)
-    }
-
-    fn batch(key: &str) -> Batch {
-        let mut batch = Batch::new();
-        batch.put(Keyspace::Objects, key.to_owned(), "value");
-        batch
-    }
-
-    /// Commits one batch on each thread, after announcing all of them.
-    fn commit_together(committers: &[Committer]) -> Vec<Result<CommitRole, StorageError>> {
-        committers.iter().for_each(Committer::expect_batch);
-        std::thread::scope(|scope| {
-            let commit = |committer: &Committer| committer.commit(batch(&committer.thread.to_string()));
-            let threads: Vec<_> = committers.iter().map(|committer| scope.spawn(move || commit(committer))).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-        })
-    }
-
-    #[test]
-    fn threads_with_operations_share_one_commit() {
-        let (_, storage) = open();
-        let roles = commit_together(&SharedCommits::with_max_wait(&storage, 4, FOREVER));
-        assert_eq!(roles.iter().filter(|role| **role == Ok(CommitRole::Leader)).count(), 1, "{roles:?}");
-        for key in ["0", "1", "2", "3"] {
-            assert!(storage.get(Keyspace::Objects, key.as_bytes()).unwrap().is_some());
-        }
-    }
-
-    #[test]
-    fn failed_commit_fails_every_batch_in_it() {
-        let (disk, storage) = open();
-        disk.set_faults(Faults { flush_error: 1.0, ..Faults::default() });
-        let results = commit_together(&SharedCommits::with_max_wait(&storage, 4, FOREVER));
-        assert!(results.iter().all(Result::is_err), "{results:?}");
-    }
-
-    #[test]
-    fn lone_write_does_not_wait() {
-        let committers = SharedCommits::with_max_wait(&open().1, 4, FOREVER);
-        for committer in committers.iter().cycle().take(8) {
-            committer.expect_batch();
-            assert_eq!(committer.commit(batch("key")), Ok(CommitRole::Leader));
-            committer.expect_nothing();
-        }
-    }
-
-    #[test]
-    fn thread_that_brings_no_batch_does_not_hold_up_the_others() {
-        for withdraws in [true, false] {
-            let committers = SharedCommits::with_max_wait(&open().1, 2, if withdraws { FOREVER } else { MAX_WAIT });
-            committers[1].expect_batch();
-            std::thread::scope(|scope| {
-                let commit = scope.spawn(|| committers[0].commit(batch("key")));
-                if withdraws {
-                    committers[1].expect_nothing();
-                }
-                assert_eq!(commit.join().unwrap(), Ok(CommitRole::Leader));
-            });
-        }
-    }
-
-    #[test]
-    fn every_batch_is_stored_when_its_commit_returns() {
-        let (_, storage) = open();
-        std::thread::scope(|scope| {
-            for committer in SharedCommits::committers(&storage, 4) {
-                let storage = &storage;
-                scope.spawn(move || {
-                    for round in 0..500 {
-                        let key = format!("{}/{round}", committer.thread);
-                        committer.commit(batch(&key)).unwrap();
-                        assert!(storage.get(Keyspace::Objects, key.as_bytes()).unwrap().is_some(), "{key}");
-                        if round % 3 == committer.thread {
-                            committer.expect_nothing();
-                        }
-                    }
-                    committer.expect_nothing();
-                });
-            }
-        });
     }
 }

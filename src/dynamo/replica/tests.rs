@@ -309,11 +309,11 @@ pub(super) async fn lose_index_and_leaf(node: &TestReplica, key: &str, value: &s
     let storage = node.replica.storage();
     let stored = place(key).stored;
     let index = storage.get(Keyspace::Index, &stored).unwrap().unwrap();
-    let leaves = node.replica.leaves(place(key).partition).await.unwrap();
+    let leaves = node.replica.upkeep().leaves(place(key).partition).await.unwrap();
     node.put(key, value).await;
     let mut batch = crate::platform::storage::Batch::new();
     batch.put(Keyspace::Index, stored, index);
-    for (leaf, _) in node.replica.leaves(place(key).partition).await.unwrap() {
+    for (leaf, _) in node.replica.upkeep().leaves(place(key).partition).await.unwrap() {
         batch.put(Keyspace::Merkle, leaf, vec![0; 16]);
     }
     for (leaf, sum) in leaves {
@@ -332,7 +332,7 @@ async fn scrub_rebuilds_a_mismatched_index_entry_from_the_record() {
     let grid = crate::protocol::ring::Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong.len(), 2, "the entry and its leaf");
     let partition = place("k").partition;
-    let scrubbed = node.replica.scrub(partition, Bytes::new()).await.unwrap();
+    let scrubbed = node.replica.upkeep().scrub(partition, Bytes::new()).await.unwrap();
     assert_eq!((scrubbed.keys, scrubbed.disagreed, scrubbed.index_mended, scrubbed.gap), (1, 1, 0, false));
     assert_eq!((scrubbed.damaged.len(), scrubbed.leaves_mended), (0, 1));
     assert!(node.replica.health().is_healthy(), "the key is not quarantined");
@@ -340,7 +340,7 @@ async fn scrub_rebuilds_a_mismatched_index_entry_from_the_record() {
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
     assert!(node.replica.hints().marked().contains_key(&partition), "the partition is marked for anti-entropy");
     assert_ne!(node.put("k", "next").await.dot.actor, before.dot.actor, "the ownership ID changed");
-    let again = node.replica.scrub(partition, Bytes::new()).await.unwrap();
+    let again = node.replica.upkeep().scrub(partition, Bytes::new()).await.unwrap();
     assert_eq!((again.disagreed, again.leaves_mended), (0, 0));
     disk.kill();
     assert!(start_replica(&disk).replica.hints().marked().contains_key(&partition), "the mark is durable");
@@ -359,7 +359,7 @@ async fn scrub_renews_ownership_id_once_per_damaged_chunk() {
     }
     keys.iter().for_each(|key| assert!(disk.damage(Keyspace::Objects, &place(key).stored)));
     let flushes = disk.flushes();
-    assert_eq!(node.replica.scrub(partition, Bytes::new()).await.unwrap().damaged.len(), keys.len());
+    assert_eq!(node.replica.upkeep().scrub(partition, Bytes::new()).await.unwrap().damaged.len(), keys.len());
     assert_eq!(disk.flushes() - flushes, 1);
     assert_ne!(Some(node.put("k", "v").await.dot.actor), actor);
 }
@@ -370,17 +370,17 @@ async fn only_a_readable_wrong_leaf_triggers_new_actor_and_anti_entropy() {
     let node = start_replica(&disk);
     let before = node.put("k", "v").await;
     let partition = place("k").partition;
-    let leaves: BTreeSet<Bytes> = node.replica.leaves(partition).await.unwrap().into_keys().collect();
-    assert_eq!(node.replica.recompute(partition, leaves.clone()).await, Ok(0));
+    let leaves: BTreeSet<Bytes> = node.replica.upkeep().leaves(partition).await.unwrap().into_keys().collect();
+    assert_eq!(node.replica.upkeep().recompute(partition, leaves.clone()).await, Ok(0));
     // An unreadable leaf is rebuilt and does not imply data loss.
     leaves.iter().for_each(|leaf| assert!(disk.damage(Keyspace::Merkle, leaf)));
-    assert_eq!(node.replica.recompute(partition, leaves.clone()).await, Ok(1));
+    assert_eq!(node.replica.upkeep().recompute(partition, leaves.clone()).await, Ok(1));
     assert!(node.replica.hints().marked().is_empty());
     assert_eq!(node.put("k", "v").await.dot.actor, before.dot.actor);
     let mut batch = crate::platform::storage::Batch::new();
     leaves.iter().for_each(|leaf| batch.put(Keyspace::Merkle, leaf.clone(), vec![7; 16]));
     node.replica.storage().commit(batch, Durability::Flush).unwrap();
-    assert_eq!(node.replica.recompute(partition, leaves).await, Ok(1));
+    assert_eq!(node.replica.upkeep().recompute(partition, leaves).await, Ok(1));
     assert!(node.replica.hints().marked().contains_key(&partition));
     assert_ne!(node.put("k", "v").await.dot.actor, before.dot.actor, "dots may be forgotten");
     assert_eq!(audit(&**node.replica.storage(), crate::protocol::ring::Grid::new(8).unwrap()).unwrap().wrong, [""; 0]);
@@ -400,7 +400,7 @@ async fn recovery_keeps_a_decodable_record_despite_a_stale_index() {
     // The leaf is recomputed in the background, also after a restart.
     disk.kill();
     let node = start_replica(&disk);
-    node.replica.complete_census(place("k").partition, upkeep::leaves::no_rest).await.unwrap();
+    node.replica.upkeep().complete_census(place("k").partition, upkeep::leaves::no_rest).await.unwrap();
     let grid = crate::protocol::ring::Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
 }
@@ -419,9 +419,9 @@ async fn unsynced_partition_rejects_quorum_reads_and_client_writes() {
     assert!(next.replica.read_for_recovery(place("k")).await.is_ok(), "recovery reads are still served");
     next.merge("k", &written.object, MergeCause::Written).await.unwrap();
     let resync_token = next.replica.health().resync_token(partition).unwrap();
-    assert!(!next.replica.mark_synced(partition, resync_token + 1).await.unwrap(), "the resync token does not match");
+    assert!(!next.replica.recovery().mark_synced(partition, resync_token + 1).await.unwrap(), "the resync token does not match");
     assert_eq!(next.replica.read(place("k")).await, Err(ReplicaError::Syncing));
-    assert!(next.replica.mark_synced(partition, resync_token).await.unwrap());
+    assert!(next.replica.recovery().mark_synced(partition, resync_token).await.unwrap());
     assert_eq!(next.object("k").await, Some(written.object));
     disk.kill();
     let same_machine = start_with_peers(&disk, Durability::Os, &[], "another boot");
@@ -435,7 +435,7 @@ async fn read_that_overlaps_the_start_of_a_resync_is_rejected() {
     let mut reads = std::iter::repeat_with(|| Box::pin(node.replica.read_after_miss(place("k"))));
     let in_flight =
         reads.find_map(|mut read| futures_util::FutureExt::now_or_never(&mut read).is_none().then_some(read));
-    node.replica.flag_rollback(place("k").partition).await.unwrap();
+    node.replica.gc().flag_rollback(place("k").partition).await.unwrap();
     assert_eq!(in_flight.unwrap().await, Err(ReplicaError::Syncing));
 }
 
@@ -603,7 +603,7 @@ async fn paging_covers_a_partition_and_reports_unreadable_keys() {
     let mut found = 0;
     let mut unreadable = 0;
     loop {
-        let page = node.replica.page(partition, after, 100, Inventory::default()).await.unwrap();
+        let page = node.replica.recovery().page(partition, after, 100, Inventory::default()).await.unwrap();
         found += page.entries.len();
         unreadable += page.unreadable.len();
         match page.next {
@@ -655,7 +655,7 @@ async fn page_omits_exactly_the_objects_in_the_inventory() {
     let grid = crate::protocol::ring::Grid::new(8).unwrap();
     let mut sent = 0;
     for partition in grid.partitions() {
-        let all = source.replica.page(partition, Bytes::new(), 1 << 20, Inventory::default()).await.unwrap();
+        let all = source.replica.recovery().page(partition, Bytes::new(), 1 << 20, Inventory::default()).await.unwrap();
         assert_eq!(all.next, None);
         // The receiver has every second object, and half of those then change at the source.
         let mut local = BTreeSet::new();
@@ -674,8 +674,8 @@ async fn page_omits_exactly_the_objects_in_the_inventory() {
                 changed.insert(stored.clone());
             }
         }
-        let (inventory, _) = recipient.replica.inventory(partition, Bytes::new(), 1 << 20).await.unwrap();
-        let page = source.replica.page(partition, Bytes::new(), 1 << 20, inventory.clone()).await.unwrap();
+        let (inventory, _) = recipient.replica.recovery().inventory(partition, Bytes::new(), 1 << 20).await.unwrap();
+        let page = source.replica.recovery().page(partition, Bytes::new(), 1 << 20, inventory.clone()).await.unwrap();
         let wanted: BTreeSet<&Bytes> = all
             .entries
             .iter()
@@ -686,13 +686,13 @@ async fn page_omits_exactly_the_objects_in_the_inventory() {
         assert_eq!(page.next, None);
         sent += page.entries.len();
         // Omitted objects count toward the page size.
-        let first = source.replica.page(partition, Bytes::new(), 1, inventory).await.unwrap();
+        let first = source.replica.recovery().page(partition, Bytes::new(), 1, inventory).await.unwrap();
         assert!(first.entries.len() <= 1 && first.next.is_some());
         // An unreadable object is not included in the inventory.
         let Some(lost) = local.difference(&changed).next() else { continue };
         assert!(other.damage(Keyspace::Objects, lost));
-        let (inventory, _) = recipient.replica.inventory(partition, Bytes::new(), 1 << 20).await.unwrap();
-        let page = source.replica.page(partition, Bytes::new(), 1 << 20, inventory).await.unwrap();
+        let (inventory, _) = recipient.replica.recovery().inventory(partition, Bytes::new(), 1 << 20).await.unwrap();
+        let page = source.replica.recovery().page(partition, Bytes::new(), 1 << 20, inventory).await.unwrap();
         assert!(page.entries.iter().any(|(stored, _)| stored == lost));
     }
     assert!((30..60).contains(&sent), "{sent} of 60 were sent");

@@ -7,24 +7,24 @@ use tracing::warn;
 use super::ChangeLog;
 use super::record::{StoredLog, encode_trimmed, key_of};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
 use crate::protocol::types::{PartitionId, Wall};
 
 /// Maximum records deleted per storage job.
 const CHUNK: usize = 1024;
 
-impl Replica {
+impl Upkeep<'_> {
     /// Deletes the records that are older than `oldest` or beyond `max_bytes` per log. Returns the bytes that remain.
-    pub(crate) async fn trim_change_logs(&self, oldest: Wall, max_bytes: u64) -> Result<u64, ReplicaError> {
-        let all: Vec<Arc<ChangeLog>> = self.inner.change_logs.all.lock().values().cloned().collect();
+    pub(crate) async fn trim_change_logs(self, oldest: Wall, max_bytes: u64) -> Result<u64, ReplicaError> {
+        let all: Vec<Arc<ChangeLog>> = self.replica.inner.change_logs.all.lock().values().cloned().collect();
         let mut bytes = 0;
         let mut failure = None;
         for log in all {
             let shard = PartitionId(log.feed.bucket_id as u32);
             loop {
                 let log = Arc::clone(&log);
-                let more = self.run(shard, move |shard| shard.trim_log(&log, oldest, max_bytes)).await.flatten();
+                let more = self.replica.run(shard, move |shard| shard.trim_log(&log, oldest, max_bytes)).await.flatten();
                 if more != Ok(true) {
                     failure = failure.or(more.err());
                     break;

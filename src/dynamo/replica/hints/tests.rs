@@ -473,8 +473,8 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
     node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
-    assert_eq!(node.replica.drain(partition, Epoch(4)).await, Ok(true), "read under its epoch");
-    assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(false));
+    assert_eq!(node.replica.gc().drain(partition, Epoch(4)).await, Ok(true), "read under its epoch");
+    assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(false));
     let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
     let onto = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
@@ -484,12 +484,12 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 2, "draining deletes nothing");
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
-    assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(false));
+    assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(false));
     let [(_, hint)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     node.remove_hint("k", hint.revision, HintEnd::Replayed).await;
-    assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(true), "it was handed off");
+    assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(true), "it was handed off");
     assert_eq!(node.put_as_fallback("k", "x").await.epoch, Epoch(5), "a new hint uses the drained epoch");
-    assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(true));
+    assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(true));
     let older = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "after a crash too: {older:?}");
 }
@@ -502,7 +502,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
     node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
-    node.replica.roll_back().await.unwrap();
+    node.replica.recovery().roll_back().await.unwrap();
     let mint = async |node: &TestReplica| {
         let request = ClientWriteRequest { stands_for: Some(A), ..node.request("l", "v") };
         node.mint(request).await.map(|(coordinated, _)| coordinated)
@@ -519,9 +519,9 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
         "it is remembered"
     );
     assert!(mint(&node).await.is_err());
-    node.replica.record_peer_epochs(partition, Epoch(5), Epoch(6)).await.unwrap();
+    node.replica.gc().record_peer_epochs(partition, Epoch(5), Epoch(6)).await.unwrap();
     let resync_token = node.replica.health().resync_token(partition).unwrap();
-    assert!(node.replica.mark_synced(partition, resync_token).await.unwrap());
+    assert!(node.replica.recovery().mark_synced(partition, resync_token).await.unwrap());
     let onto = ValueHintRequest { epoch: 7, ..node.hint_request("k", A, &record(2, 3)) };
     let onto = node.replica.store_value_hint(onto).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "replicas would reject the existing hint: {onto:?}");
@@ -534,7 +534,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     );
     let newer = ValueHintRequest { epoch: 6, ..node.hint_request("k", B, &record(2, 3)) };
     assert!(node.replica.store_value_hint(newer).await.is_ok());
-    assert_eq!(node.replica.drain(partition, Epoch(6)).await, Ok(false), "the old hint blocks the next GC round");
+    assert_eq!(node.replica.gc().drain(partition, Epoch(6)).await, Ok(false), "the old hint blocks the next GC round");
 }
 
 #[tokio::test]
@@ -546,8 +546,8 @@ async fn fallback_persists_the_sealed_epoch_reported_by_the_sender() {
     node.replica.store_value_hint(request).await.unwrap();
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
-    assert_eq!(node.replica.highest_known_sealed(partition), Epoch(8));
+    assert_eq!(node.replica.gc().highest_known_sealed(partition), Epoch(8));
     let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
-    assert_eq!(node.replica.sealed(partition), Epoch::FIRST, "it has sealed nothing itself");
+    assert_eq!(node.replica.gc().sealed(partition), Epoch::FIRST, "it has sealed nothing itself");
 }

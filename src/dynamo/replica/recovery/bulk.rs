@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::dynamo::replica::secondary::job_len;
 use crate::dynamo::replica::shard::{Loaded, Op, Shard};
 use crate::dynamo::replica::upkeep::scan::Limit;
-use crate::dynamo::replica::{MergeRequest, Replica, ReplicaError};
+use crate::dynamo::replica::{MergeRequest, Recovery, ReplicaError};
 use crate::platform::storage::Keyspace;
 
 pub(in crate::dynamo::replica) const KEYS_PER_JOB: usize = 1024;
@@ -25,22 +25,22 @@ pub(crate) struct Quarantined(pub(crate) usize);
 
 pub(in crate::dynamo::replica) type BulkResult = Result<Quarantined, ReplicaError>;
 
-impl Replica {
+impl Recovery<'_> {
     /// Lets compaction catch up before the next page. Bulk merges can outrun it, and the store would then stop all writes.
-    pub(crate) async fn wait_for_compaction(&self) {
-        let until = self.inner.clock.now() + MAX_COMPACTION_WAIT;
-        let is_behind = || self.inner.storage.maintenance().is_some_and(|store| store.is_compaction_behind());
-        while is_behind() && self.inner.clock.now() < until {
-            self.inner.clock.sleep(COMPACTION_POLL_INTERVAL).await;
+    pub(crate) async fn wait_for_compaction(self) {
+        let until = self.replica.inner.clock.now() + MAX_COMPACTION_WAIT;
+        let is_behind = || self.replica.inner.storage.maintenance().is_some_and(|store| store.is_compaction_behind());
+        while is_behind() && self.replica.inner.clock.now() < until {
+            self.replica.inner.clock.sleep(COMPACTION_POLL_INTERVAL).await;
         }
     }
 
     /// Merges objects, which should be in the order of their storage keys. Waits while the storage queue is full. After an
     /// error, some of them may have been merged.
-    pub(crate) async fn merge_many(&self, requests: &[MergeRequest]) -> BulkResult {
+    pub(crate) async fn merge_many(self, requests: &[MergeRequest]) -> BulkResult {
         let mut quarantined = 0;
         let partitions = requests.chunk_by(|one, next| one.place.partition == next.place.partition);
-        let indexes = self.inner.indexes.load_full();
+        let indexes = self.replica.inner.indexes.load_full();
         let entries = |request: &MergeRequest| indexes.estimate_entries(&request.place.stored, &request.record);
         let mut jobs = Vec::new();
         for mut rest in partitions.flat_map(|requests| requests.chunks(KEYS_PER_JOB)) {
@@ -50,14 +50,14 @@ impl Replica {
         }
         for requests in jobs {
             let job = || async {
-                self.inject_overload()?;
+                self.replica.inject_overload()?;
                 let (outcome, merged) = oneshot::channel();
                 let (answer, committed) = oneshot::channel();
-                self.send(requests[0].place.partition, Op::MergeMany { requests: requests.to_vec(), outcome, answer })?;
+                self.replica.send(requests[0].place.partition, Op::MergeMany { requests: requests.to_vec(), outcome, answer })?;
                 committed.await.unwrap_or(Err(ReplicaError::Stopping))?;
                 merged.await.unwrap_or(Err(ReplicaError::Stopping))
             };
-            quarantined += self.retry_if_overloaded(job).await?.0;
+            quarantined += self.replica.retry_if_overloaded(job).await?.0;
         }
         Ok(Quarantined(quarantined))
     }

@@ -15,7 +15,7 @@ use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::{leaf_key, leaf_of_key, parse_leaf_key, range_of};
 use crate::dynamo::replica::upkeep::class::{Classes, bucket_prefix_of};
 use crate::dynamo::replica::upkeep::leaves::decode_sum;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Recovery, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::merkle::{
     CompareParams, MerkleEntry, MerkleReadPlan, MerkleReadResult, MerkleScan, NO_EXPIRY_HOUR, Slice, SliceBudget,
@@ -80,16 +80,14 @@ struct KeySpan {
     through: Option<Bytes>,
 }
 
-impl Replica {
+impl<'a> Recovery<'a> {
     /// Returns the earliest expiry hour that anti-entropy still compares, by this node's clock.
-    #[must_use]
-    pub fn first_hour(&self) -> u32 {
-        first_hour(self.now())
+    pub(crate) fn first_hour(self) -> u32 {
+        first_hour(self.replica.now())
     }
 
     /// Returns the partitions' Merkle trees, omitting unsynced or unreadable partitions.
-    pub async fn trees(
-        &self,
+    pub(crate) async fn trees(self,
         partitions: &[PartitionId],
         params: &CompareParams,
     ) -> Result<Vec<(PartitionId, Tree)>, ReplicaError> {
@@ -101,15 +99,14 @@ impl Replica {
             let read = move |storage: &dyn Storage| -> Vec<(PartitionId, Tree)> {
                 requested.into_iter().filter_map(|at| Some((at, read_tree_or_warn(storage, at, &params)?))).collect()
             };
-            trees.extend(self.run_read(some[0], read).await?);
+            trees.extend(self.replica.run_read(some[0], read).await?);
         }
         Ok(trees.into_iter().collect())
     }
 
     /// Reads the tree and keys that one anti-entropy step needs, or `None` if the partition is unsynced. Any node below
     /// the leaves takes a scan of the whole partition.
-    pub async fn merkle_scan(
-        &self,
+    pub(crate) async fn merkle_scan(self,
         wanted: MerkleReadPlan,
         params: &CompareParams,
     ) -> Result<Option<MerkleReadResult>, ReplicaError> {
@@ -120,7 +117,7 @@ impl Replica {
         let mut read = MerkleReadResult::default();
         if wanted.tree {
             let params = params.clone();
-            read.tree = Some(self.run_read(partition, move |storage| read_tree(storage, partition, &params)).await??);
+            read.tree = Some(self.replica.run_read(partition, move |storage| read_tree(storage, partition, &params)).await??);
         }
         if !wanted.nodes.is_empty() {
             let span = KeySpan { partition, after: Bytes::new(), through: None };
@@ -132,8 +129,7 @@ impl Replica {
     }
 
     /// Scans as much of `range` as the budget allows. The slice omits unsynced or unreadable partitions.
-    pub(crate) async fn read_slice(
-        &self,
+    pub(crate) async fn read_slice(self,
         range: &SliceRange,
         params: &CompareParams,
         budget: SliceBudget,
@@ -160,19 +156,18 @@ impl Replica {
 
     /// Passes the keys of `span` to `sink`, in chunks so that client reads can interleave. The inner error means that
     /// the index is unreadable.
-    async fn scan_keys<S: KeySink>(
-        &self,
+    async fn scan_keys<S: KeySink>(self,
         mut span: KeySpan,
         mut sink: S,
     ) -> Result<(S, Result<(), ReplicaError>), ReplicaError> {
         loop {
             let chunk = span.clone();
-            let this = self.clone();
+            let replica = self.replica.clone();
             let job = move |storage: &dyn Storage| {
-                let next = this.scan_chunk(storage, &chunk, &mut sink);
+                let next = replica.recovery().scan_chunk(storage, &chunk, &mut sink);
                 (sink, next)
             };
-            let (filled, next) = self.run_read(span.partition, job).await?;
+            let (filled, next) = self.replica.run_read(span.partition, job).await?;
             sink = filled;
             match next {
                 Ok(Some(last)) => span.after = last,
@@ -182,8 +177,7 @@ impl Replica {
     }
 
     /// Passes one chunk of keys to `sink`, and returns the key to resume after.
-    fn scan_chunk(
-        &self,
+    fn scan_chunk(self,
         storage: &dyn Storage,
         span: &KeySpan,
         sink: &mut impl KeySink,
@@ -207,28 +201,28 @@ impl Replica {
             if !sink.advance(&stored) {
                 return Ok(None);
             }
-            self.inner.metrics.upkeep.repair_scanned.inc();
+            self.replica.inner.metrics.upkeep.repair_scanned.inc();
             next = (count == CHUNK).then(|| stored.clone());
-            let (Some((digest, hour)), Some(leaf)) = (index_digest(&entry), leaf_of_key(self.inner.grid, &stored))
+            let (Some((digest, hour)), Some(leaf)) = (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
             else {
                 continue;
             };
             if sink.needs_leaf(*partition, leaf) {
                 let class = facts.classes.of(&bucket_prefix_of(&stored));
-                let is_fresh = facts.recent.lock().has(self.inner.clock.now(), &stored);
+                let is_fresh = facts.recent.lock().has(self.replica.inner.clock.now(), &stored);
                 sink.offer(*partition, &MerkleEntry { stored, digest, leaf, class, hour, is_fresh });
             }
         }
         Ok(next)
     }
 
-    pub(in crate::dynamo::replica) fn key_facts(&self, partition: PartitionId) -> &KeyFacts {
-        &self.inner.key_facts[partition.0 as usize % self.inner.key_facts.len()]
+    pub(in crate::dynamo::replica) fn key_facts(self, partition: PartitionId) -> &'a KeyFacts {
+        &self.replica.inner.key_facts[partition.0 as usize % self.replica.inner.key_facts.len()]
     }
 
     /// Returns whether the partition counts toward quorums, and its buckets are in the right Merkle trees.
-    fn can_compare(&self, partition: PartitionId) -> bool {
-        self.can_serve_partition(partition) && !self.key_facts(partition).classes.is_moving(partition)
+    fn can_compare(self, partition: PartitionId) -> bool {
+        self.replica.can_serve_partition(partition) && !self.key_facts(partition).classes.is_moving(partition)
     }
 }
 

@@ -65,7 +65,7 @@ impl<'a> PageLoader<'a> {
         self.merge_objects(&to_merge).await?;
         self.run = Some(Arc::clone(&run));
         let limit = self.stored.saturating_mul(GROWTH).min(MAX_RUN);
-        let write = self.replica.maintain(move |store| {
+        let write = self.replica.upkeep().maintain(move |store| {
             let mut run = run.lock();
             run.write(store, &rows).map(|()| run.is_full(limit))
         });
@@ -88,7 +88,7 @@ impl<'a> PageLoader<'a> {
     }
 
     async fn merge_objects(&self, requests: &[MergeRequest]) -> Result<(), ReplicaError> {
-        if self.replica.merge_many(requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
+        if self.replica.recovery().merge_many(requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
     }
 
     /// Returns the current run or a new one, if it can take the page.
@@ -126,7 +126,7 @@ impl<'a> PageLoader<'a> {
         let partition = run.lock().partition();
         let bytes = run.lock().bytes();
         let unfinished = Arc::clone(&run);
-        if let Err(error) = self.replica.maintain(move |store| unfinished.lock().finish_files(store)).await {
+        if let Err(error) = self.replica.upkeep().maintain(move |store| unfinished.lock().finish_files(store)).await {
             return Ok(self.discard_run(&error));
         }
         let job = || {

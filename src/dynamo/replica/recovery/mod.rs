@@ -9,7 +9,16 @@ pub(super) mod isolated_writes;
 pub(super) mod page;
 pub(super) mod recent;
 pub(super) mod restored;
+mod resync;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod salvage;
 pub(crate) mod snapshot;
 pub(super) mod stranded;
+
+use super::Replica;
+
+/// The replica's steps of anti-entropy, resyncs, transfers and snapshots.
+#[derive(Clone, Copy)]
+pub(crate) struct Recovery<'a> {
+    pub(in crate::dynamo::replica) replica: &'a Replica,
+}

@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::upkeep::scan::{Chunk, Limit, Span};
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Recovery, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::merkle::leaf_element;
@@ -76,11 +76,10 @@ fn inventory_hash(stored: &[u8], record: &[u8]) -> u128 {
     leaf_element(stored, &digest_of_record(record))
 }
 
-impl Replica {
+impl Recovery<'_> {
     /// Reads about `max_bytes` of a partition after key `after`, omitting the objects in `inventory`. Omitted objects
     /// count toward the limit, which bounds the work per page.
-    pub async fn page(
-        &self,
+    pub(crate) async fn page(self,
         partition: PartitionId,
         after: Bytes,
         max_bytes: usize,
@@ -96,8 +95,7 @@ impl Replica {
     }
 
     /// Builds an inventory of about `max_bytes` of a partition after key `after`. Also returns the bytes covered.
-    pub async fn inventory(
-        &self,
+    pub(crate) async fn inventory(self,
         partition: PartitionId,
         after: Bytes,
         max_bytes: usize,
@@ -112,8 +110,7 @@ impl Replica {
     }
 
     /// Calls `add` with the first keys of a span and their records, as they may be sent. `None` is an unreadable record.
-    async fn fold_records<T: Default + Send + 'static>(
-        &self,
+    async fn fold_records<T: Default + Send + 'static>(self,
         span: Span,
         max_bytes: usize,
         add: impl Fn(&mut T, Bytes, Option<Bytes>) + Send + Sync + 'static,
@@ -121,7 +118,7 @@ impl Replica {
         let limit = Limit { keys: STATES, bytes: max_bytes };
         let add = Arc::new(add);
         let add_scanned = Arc::clone(&add);
-        let gc_states = Arc::clone(&self.inner.gc_states);
+        let gc_states = Arc::clone(&self.replica.inner.gc_states);
         let read = move |storage: &dyn Storage, span: &Span| {
             let records = span.read(storage, Keyspace::Objects, limit)?;
             let mut items = T::default();
@@ -132,7 +129,7 @@ impl Replica {
             }
             Ok(Chunk { items, next: records.next })
         };
-        let step = self.scan_step(span.clone(), read, move |shard, chunk| match chunk {
+        let step = self.replica.upkeep().scan_step(span.clone(), read, move |shard, chunk| match chunk {
             Ok(chunk) if !shard.health.is_damaged(span.partition) => Ok(chunk),
             _ => {
                 let records = shard.read_beside_damage(&span, Limit { keys: UNREADABLE, ..limit })?;

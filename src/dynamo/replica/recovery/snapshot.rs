@@ -1,7 +1,7 @@
 //! This node's state in a cluster snapshot ([`crate::protocol::snapshot`]), and access to its store copies.
 //!
 //! During a snapshot, data must not disappear from a node that has yet to be copied. Code that cleans up transferred
-//! data, removes value hints or switches reads to a newer layout first checks [`Replica::snapshot_in_progress`].
+//! data, removes value hints or switches reads to a newer layout first checks `Recovery::snapshot_in_progress`.
 //! Copying runs on a separate thread.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::dynamo::replica::upkeep::class::bucket_prefix;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Recovery, ReplicaError};
 use crate::platform::env::{Blocking, BoxFuture, bugs};
 use crate::platform::storage::{Copies, CopySize, Keyspace, StorageError};
 use crate::protocol::ring::Layout;
@@ -77,24 +77,23 @@ impl Snapshotting {
     }
 }
 
-impl Replica {
-    pub(crate) fn register_transactions(&self, transactions: Weak<dyn RunningTransactions>) {
-        self.inner.snapshotting.transactions.get_or_init(|| transactions);
+impl<'a> Recovery<'a> {
+    pub(crate) fn register_transactions(self, transactions: Weak<dyn RunningTransactions>) {
+        self.replica.inner.snapshotting.transactions.get_or_init(|| transactions);
     }
 
-    pub(crate) fn running_transactions(&self) -> Option<std::sync::Arc<dyn RunningTransactions>> {
-        self.inner.snapshotting.transactions.get()?.upgrade()
+    pub(crate) fn running_transactions(self) -> Option<std::sync::Arc<dyn RunningTransactions>> {
+        self.replica.inner.snapshotting.transactions.get()?.upgrade()
     }
 
     /// Returns whether this node is taking part in a snapshot and must postpone data removal.
-    #[must_use]
-    pub fn snapshot_in_progress(&self) -> bool {
-        self.inner.snapshotting.is_open() && !self.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
+    pub(crate) fn snapshot_in_progress(self) -> bool {
+        self.replica.inner.snapshotting.is_open() && !self.replica.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
     }
 
     /// Runs `change` on this node's snapshot participant state.
-    pub fn snapshot_part<T>(&self, change: impl FnOnce(&mut SnapshotParticipant) -> T) -> T {
-        let snapshotting = &self.inner.snapshotting;
+    pub(crate) fn snapshot_part<T>(self, change: impl FnOnce(&mut SnapshotParticipant) -> T) -> T {
+        let snapshotting = &self.replica.inner.snapshotting;
         let mut part = snapshotting.part.lock();
         let result = change(&mut part);
         snapshotting.open.store(part.is_open(), Ordering::Release);
@@ -102,9 +101,9 @@ impl Replica {
     }
 
     /// Returns whether a new transaction must wait for a snapshot.
-    pub(crate) fn must_transaction_wait(&self) -> bool {
-        let snapshotting = &self.inner.snapshotting;
-        let now = self.inner.clock.now();
+    pub(crate) fn must_transaction_wait(self) -> bool {
+        let snapshotting = &self.replica.inner.snapshotting;
+        let now = self.replica.inner.clock.now();
         let is_paused = self.snapshot_part(|part| {
             let Some(round) = part.round().filter(|_| part.pauses_transactions()) else { return false };
             let mut first_wait = snapshotting.first_wait.lock();
@@ -117,19 +116,19 @@ impl Replica {
         is_paused || now < Mono(snapshotting.held_until.load(Ordering::Acquire))
     }
 
-    pub(crate) fn is_copying(&self) -> &AtomicBool {
-        &self.inner.snapshotting.is_copying
+    pub(crate) fn is_copying(self) -> &'a AtomicBool {
+        &self.replica.inner.snapshotting.is_copying
     }
 
     /// Keeps new transactions waiting for `time`, without taking part in a snapshot.
-    pub(crate) fn hold_transactions(&self, time: Duration) {
-        self.inner.snapshotting.held_until.store((self.inner.clock.now() + time).0, Ordering::Release);
+    pub(crate) fn hold_transactions(self, time: Duration) {
+        self.replica.inner.snapshotting.held_until.store((self.replica.inner.clock.now() + time).0, Ordering::Release);
     }
 
     /// Moves large write buffers into table files, so that the next copy of the store is quick.
-    pub(crate) async fn prepare_copy(&self) {
+    pub(crate) async fn prepare_copy(self) {
         const LARGE_BUFFERS: u64 = 16 << 20;
-        let storage = std::sync::Arc::clone(&self.inner.storage);
+        let storage = std::sync::Arc::clone(&self.replica.inner.storage);
         if storage.figures().is_some_and(|figures| figures.buffers > LARGE_BUFFERS) {
             // The copy reports any error.
             let _ =
@@ -138,31 +137,29 @@ impl Replica {
     }
 
     /// Records that a message from the snapshot coordinator has arrived.
-    pub fn record_snapshot_contact(&self) {
-        self.inner.snapshotting.last_contact.store(self.inner.clock.now().0, Ordering::Release);
+    pub(crate) fn record_snapshot_contact(self) {
+        self.replica.inner.snapshotting.last_contact.store(self.replica.inner.clock.now().0, Ordering::Release);
     }
 
     /// Returns the time since the snapshot coordinator's last message.
-    #[must_use]
-    pub fn time_since_snapshot_contact(&self) -> Duration {
-        self.inner.clock.now().since(Mono(self.inner.snapshotting.last_contact.load(Ordering::Acquire)))
+    pub(crate) fn time_since_snapshot_contact(self) -> Duration {
+        self.replica.inner.clock.now().since(Mono(self.replica.inner.snapshotting.last_contact.load(Ordering::Acquire)))
     }
 
     /// Returns the size of the most recently measured store copy.
-    #[must_use]
-    pub fn copy_weight(&self) -> CopySize {
-        *self.inner.snapshotting.weight.lock()
+    pub(crate) fn copy_weight(self) -> CopySize {
+        *self.replica.inner.snapshotting.weight.lock()
     }
 
     /// Records the size of this round's store copy.
-    pub fn note_copy_weight(&self, weight: CopySize) {
-        *self.inner.snapshotting.weight.lock() = weight;
+    pub(crate) fn note_copy_weight(self, weight: CopySize) {
+        *self.replica.inner.snapshotting.weight.lock() = weight;
     }
 
     /// Waits for all queued storage operations, including deletions that passed their check before a snapshot began.
-    pub async fn wait_for_queued_operations(&self) -> Result<(), ReplicaError> {
-        for thread in 0..self.inner.queues.len() {
-            self.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
+    pub(crate) async fn wait_for_queued_operations(self) -> Result<(), ReplicaError> {
+        for thread in 0..self.replica.inner.queues.len() {
+            self.replica.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
         }
         Ok(())
     }
@@ -171,11 +168,10 @@ impl Replica {
     ///
     /// # Errors
     /// The job's error, or [`StorageError::Io`] if the store does not support copies.
-    pub async fn with_copies<T: Send + 'static>(
-        &self,
+    pub(crate) async fn with_copies<T: Send + 'static>(self,
         job: impl FnOnce(&dyn Copies) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
-        let storage = std::sync::Arc::clone(&self.inner.storage);
+        let storage = std::sync::Arc::clone(&self.replica.inner.storage);
         let work = move || match storage.copies() {
             Some(copies) => job(copies),
             None => Err(StorageError::Io("this node's storage backend does not support snapshots".to_owned())),
@@ -184,8 +180,8 @@ impl Replica {
     }
 
     /// Estimates the size of all records and of each bucket's records, if the store supports it.
-    pub async fn estimate_sizes(&self, partitions: u32, buckets: Vec<Bucket>) -> Option<(u64, Vec<u64>)> {
-        let storage = std::sync::Arc::clone(&self.inner.storage);
+    pub(crate) async fn estimate_sizes(self, partitions: u32, buckets: Vec<Bucket>) -> Option<(u64, Vec<u64>)> {
+        let storage = std::sync::Arc::clone(&self.replica.inner.storage);
         let work = move || {
             let size = |ranges: &[(Bytes, Bytes)]| Some(storage.sizes(Keyspace::Objects, ranges)?.iter().sum::<u64>());
             let all = size(&[(Bytes::new(), Bytes::copy_from_slice(&partitions.to_be_bytes()))])?;
@@ -204,12 +200,11 @@ impl Replica {
     }
 
     /// Runs blocking work on a new thread, or inline in simulation.
-    async fn run_blocking<T: Send + 'static>(
-        &self,
+    async fn run_blocking<T: Send + 'static>(self,
         name: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StorageError> {
-        if self.inner.blocking == Blocking::Inline {
+        if self.replica.inner.blocking == Blocking::Inline {
             return Ok(work());
         }
         let (answer, answered) = oneshot::channel();

@@ -192,8 +192,8 @@ impl Shard {
         }
         // Check for write blocks before advancing the clock: an issued dot must be committed.
         let mut minter = self.identity.dot_source(place.partition).map_err(ReplicaError::Barred)?;
-        if minter.era != self.era {
-            self.era = minter.era;
+        if Some(minter.era) != self.era {
+            self.era = Some(minter.era);
             self.clock = NodeClock::starting_after(minter.clock_base);
         }
         let wall = self.time_of_write(local, &write.payload, expiry)?;

@@ -29,7 +29,7 @@ use self::tombstones::{TombstoneCount, Tombstones};
 use super::derived::Changes;
 use super::leaves::decode_sum;
 use super::scan::Span;
-use crate::dynamo::replica::Replica;
+use crate::dynamo::replica::Upkeep;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::Object;
 use crate::protocol::types::sync::Mutex;
@@ -282,16 +282,15 @@ impl Changes<'_> {
     }
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Returns the current number of tombstones in the buckets that `includes` selects. Those whose grace period began
     /// no later than `before` are ripe.
-    pub(crate) fn count_tombstones(
-        &self,
+    pub(crate) fn count_tombstones(self,
         partition: PartitionId,
         before: Wall,
         includes: impl Fn(&Bucket) -> bool,
     ) -> TombstoneCount {
-        let Some(tally) = self.inner.census.tally(partition) else {
+        let Some(tally) = self.replica.inner.census.tally(partition) else {
             return TombstoneCount { total: 0, ripe: 0, is_complete: false };
         };
         let is_counted = tally.counted_through.is_none();
@@ -303,15 +302,15 @@ impl Replica {
 
     /// Calls `visit` with the size of each bucket in a partition, and again with that of each of its secondary indexes.
     /// Returns whether all keys are counted.
-    pub(crate) fn visit_sizes(&self, partition: PartitionId, mut visit: impl FnMut(StoredBucket<'_>, Size)) -> bool {
-        self.inner.indexes.load().visit_sizes(partition, &mut visit);
-        let Some(tally) = self.inner.census.tally(partition) else { return false };
+    pub(crate) fn visit_sizes(self, partition: PartitionId, mut visit: impl FnMut(StoredBucket<'_>, Size)) -> bool {
+        self.replica.inner.indexes.load().visit_sizes(partition, &mut visit);
+        let Some(tally) = self.replica.inner.census.tally(partition) else { return false };
         tally.sizes.without(&tally.expired).for_each(|(bucket, size)| visit(bucket, size));
         tally.counted_through.is_none()
     }
 
     /// Returns a number that grows whenever an object of the partition is written.
-    pub(crate) fn change_count(&self, partition: PartitionId) -> u64 {
-        self.inner.census.tally(partition).map_or(0, |tally| tally.changes)
+    pub(crate) fn change_count(self, partition: PartitionId) -> u64 {
+        self.replica.inner.census.tally(partition).map_or(0, |tally| tally.changes)
     }
 }

@@ -18,7 +18,7 @@ use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::bucket_of;
 use crate::dynamo::replica::secondary::IndexSet;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
@@ -99,11 +99,11 @@ impl Deletion {
     }
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Assigns new ownership IDs, and thus actor IDs, to partitions in one flush. Dots of the old actors may then be
     /// deleted safely.
-    pub async fn renew_ownership_ids(&self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
-        self.run(PartitionId(0), move |shard| {
+    pub(crate) async fn renew_ownership_ids(self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
+        self.replica.run(PartitionId(0), move |shard| {
             shard.identity.renew_ownership_ids(&partitions).map_err(|error| {
                 shard.enter_read_only(&error);
                 ReplicaError::ReadOnly(error.to_string())
@@ -113,7 +113,7 @@ impl Replica {
     }
 
     /// Durably deletes a partition's objects in the buckets selected by `filter`, and returns their number.
-    pub async fn forget(&self, partition: PartitionId, filter: BucketFn<bool>) -> Result<u64, ReplicaError> {
+    pub(crate) async fn forget(self, partition: PartitionId, filter: BucketFn<bool>) -> Result<u64, ReplicaError> {
         let mut next = Some(Bytes::new());
         let mut deleted = 0;
         while let Some(after) = next
@@ -128,8 +128,7 @@ impl Replica {
 
     /// Skips the buckets after key `after` that `filter` does not select, with one seek each. Returns the position
     /// before the next selected key, if there is one.
-    pub(crate) async fn skip_to_bucket(
-        &self,
+    pub(crate) async fn skip_to_bucket(self,
         partition: PartitionId,
         mut after: Bytes,
         filter: &BucketFn<bool>,
@@ -159,15 +158,14 @@ impl Replica {
 
     /// Deletes those of a span's first objects that both filters select on the storage thread. Returns their number and
     /// the key to resume after.
-    async fn delete_chunk(
-        &self,
+    async fn delete_chunk(self,
         span: Span,
         buckets: BucketFn<bool>,
         objects: impl Fn(&Deletion) -> bool + Send + 'static,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         let partition = span.partition;
-        let grid = self.inner.grid;
-        let indexes = self.inner.indexes.load_full();
+        let grid = self.replica.inner.grid;
+        let indexes = self.replica.inner.indexes.load_full();
         let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, &indexes);
         let step = self.scan_step(span, read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
@@ -183,8 +181,7 @@ impl Replica {
 
     /// Deletes the listed objects whose digests are unchanged, except in buckets selected by `spared`. Both checks run
     /// on the storage thread, so they cannot race with writes.
-    pub async fn delete_if_unchanged(
-        &self,
+    pub(crate) async fn delete_if_unchanged(self,
         partition: PartitionId,
         covered: Vec<(Bytes, Digest)>,
         spared: BucketFn<bool>,
@@ -211,8 +208,7 @@ impl Replica {
 
     /// Durably deletes one chunk of a bucket's objects from generations before `generation`. Returns the number deleted
     /// and whether none remains.
-    pub async fn drop_before(
-        &self,
+    pub(crate) async fn drop_before(self,
         partition: PartitionId,
         bucket: &Bucket,
         generation: u64,
@@ -222,8 +218,7 @@ impl Replica {
     }
 
     /// Like [`Self::drop_before`], but continues at `cursor`. Returns the next cursor, or `None` if no object remains.
-    pub(crate) async fn purge(
-        &self,
+    pub(crate) async fn purge(self,
         partition: PartitionId,
         bucket: &Bucket,
         generation: u64,
@@ -231,7 +226,7 @@ impl Replica {
     ) -> Result<(u64, Option<PurgeCursor>), ReplicaError> {
         let prefix = bucket_prefix(partition, bucket);
         let old = Span { partition, end: [&prefix[..], &generation.to_be_bytes()].concat().into(), after: prefix };
-        let grid = self.inner.grid;
+        let grid = self.replica.inner.grid;
         let read = move |storage: &dyn Storage, span: &Span| {
             let Chunk { items, next } = span.read(storage, Keyspace::Index, Limit::keys(PURGED_KEYS_PER_STEP))?;
             let uncounted = Some(Contribution::default());
@@ -256,8 +251,7 @@ impl Replica {
 
     /// Returns one page of keys and digests in `(after, to]`; an empty bound is open. Omits keys with unreadable
     /// digests, so they are never treated as replicated.
-    pub async fn digests(
-        &self,
+    pub(crate) async fn digests(self,
         partition: PartitionId,
         after: Bytes,
         to: Bytes,
@@ -271,8 +265,8 @@ impl Replica {
     }
 
     /// Syncs all commits so far to disk.
-    pub async fn flush(&self) -> Result<(), ReplicaError> {
-        self.run(PartitionId(0), |shard| {
+    pub(crate) async fn flush(self) -> Result<(), ReplicaError> {
+        self.replica.run(PartitionId(0), |shard| {
             shard.storage.flush().map(|_| ()).map_err(|error| {
                 shard.enter_read_only(&error);
                 ReplicaError::ReadOnly(error.to_string())
@@ -282,11 +276,11 @@ impl Replica {
     }
 
     /// Durably removes entries from [`Keyspace::Meta`].
-    pub async fn delete_meta(&self, keys: Vec<Bytes>) -> Result<(), ReplicaError> {
+    pub(crate) async fn delete_meta(self, keys: Vec<Bytes>) -> Result<(), ReplicaError> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.run(PartitionId(0), move |shard| {
+        self.replica.run(PartitionId(0), move |shard| {
             let mut batch = Batch::new();
             keys.into_iter().for_each(|key| batch.delete(Keyspace::Meta, key));
             shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
@@ -298,12 +292,12 @@ impl Replica {
     }
 
     /// Returns whether a rollback was detected and the promises it may have erased still need recovery.
-    pub fn needs_rollback_recovery(&self) -> Result<bool, ReplicaError> {
-        Ok(self.storage().get(Keyspace::Meta, meta_keys::ROLLBACK_PENDING)?.is_some())
+    pub(crate) fn needs_rollback_recovery(self) -> Result<bool, ReplicaError> {
+        Ok(self.replica.storage().get(Keyspace::Meta, meta_keys::ROLLBACK_PENDING)?.is_some())
     }
 
     /// Clears the pending-rollback flag after recovery.
-    pub async fn clear_rollback_flag(&self) -> Result<(), ReplicaError> {
+    pub(crate) async fn clear_rollback_flag(self) -> Result<(), ReplicaError> {
         self.delete_meta(vec![Bytes::from_static(meta_keys::ROLLBACK_PENDING)]).await
     }
 }

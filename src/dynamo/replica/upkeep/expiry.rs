@@ -24,7 +24,7 @@ use super::leaves::{decode_sum, no_rest};
 use crate::dynamo::replica::place::leaf_key;
 use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError, short_grace};
+use crate::dynamo::replica::{Replica, Upkeep, ReplicaError, short_grace};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
@@ -38,32 +38,31 @@ const MAX_BYTES_PER_JOB: usize = 4 << 20;
 /// Maximum empty leaves deleted per pass.
 const MAX_CLEARED_LEAVES: usize = 2048;
 
-impl Replica {
+impl<'a> Upkeep<'a> {
     /// Durably removes one chunk of expired objects. Returns the number removed and the cursor to pass as `after` next,
     /// which is empty at first. Does nothing while this node's clock is unconfirmed.
-    pub async fn expire(&self, partition: PartitionId, after: Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
+    pub(crate) async fn expire(self, partition: PartitionId, after: Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
         self.complete_census(partition, no_rest).await?;
         self.expire_counted(partition, after).await
     }
 
     /// Like [`Self::expire`], but leaves the objects that the census has not reached.
-    pub(crate) async fn expire_counted(
-        &self,
+    pub(crate) async fn expire_counted(self,
         partition: PartitionId,
         after: Bytes,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
-        if !self.inner.identity.is_clock_confirmed() {
+        if !self.replica.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
-        let now = self.now();
-        let grace = self.inner.expiry_grace;
+        let now = self.replica.now();
+        let grace = self.replica.inner.expiry_grace;
         let kept = first_retained_hour(now, grace);
-        let holds = Arc::clone(&self.inner.expiry_holds);
+        let holds = Arc::clone(&self.replica.inner.expiry_holds);
         if after.is_empty() {
-            let classes = Arc::clone(&self.key_facts(partition).classes);
+            let classes = Arc::clone(&self.replica.recovery().key_facts(partition).classes);
             let has_none =
                 move |storage: &dyn Storage| leaves_before(storage, &classes, partition, kept).next().is_none();
-            if holds.is_held(partition, kept) || self.run_read(partition, has_none).await? {
+            if holds.is_held(partition, kept) || self.replica.run_read(partition, has_none).await? {
                 return Ok((0, None));
             }
         }
@@ -79,7 +78,7 @@ impl Replica {
         let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
         let is_in_hour = |horizon, hour| u64::from(hour_of(horizon)) == hour;
         let (removed, yielded_at) =
-            self.run(partition, move |shard| shard.expire(partition, due.items.selected, &is_in_hour)).await??;
+            self.replica.run(partition, move |shard| shard.expire(partition, due.items.selected, &is_in_hour)).await??;
         let next = yielded_at.or(due.next);
         if next.is_none() {
             self.clear_leaves(partition, kept).await?;
@@ -88,15 +87,15 @@ impl Replica {
     }
 
     /// Deletes the empty Merkle leaves of past hours. Any other leaf stays and triggers another pass.
-    async fn clear_leaves(&self, partition: PartitionId, kept: u32) -> Result<(), ReplicaError> {
-        let classes = Arc::clone(&self.key_facts(partition).classes);
+    async fn clear_leaves(self, partition: PartitionId, kept: u32) -> Result<(), ReplicaError> {
+        let classes = Arc::clone(&self.replica.recovery().key_facts(partition).classes);
         let find_empty = move |storage: &dyn Storage| {
             let is_empty = |leaf: &Entry| !leaf.as_ref().is_ok_and(|(_, sum)| decode_sum(sum) != 0);
             let empty = leaves_before(storage, &classes, partition, kept).filter(is_empty);
             empty.take(MAX_CLEARED_LEAVES).collect::<Result<Vec<_>, _>>()
         };
-        let empty = self.run_read(partition, find_empty).await??;
-        self.run(partition, move |shard| {
+        let empty = self.replica.run_read(partition, find_empty).await??;
+        self.replica.run(partition, move |shard| {
             let mut changes = Changes::new(shard, Batch::new());
             for (leaf, zero) in empty {
                 if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
@@ -108,8 +107,8 @@ impl Replica {
         .await?
     }
 
-    pub(crate) fn expiry_holds(&self) -> &ExpiryHolds {
-        &self.inner.expiry_holds
+    pub(crate) fn expiry_holds(self) -> &'a ExpiryHolds {
+        &self.replica.inner.expiry_holds
     }
 }
 
@@ -129,7 +128,7 @@ pub(crate) async fn expire_early(
     let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
     let holds = Arc::clone(&replica.inner.expiry_holds);
     let is_due = move |key: &DueKey| is_past(Horizon(key.due.time)) && !holds.applies_to(&key.bucket);
-    let due = replica.due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
+    let due = replica.upkeep().due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
     if due.items.selected.is_empty() {
         return Ok(due.next);
     }
@@ -254,7 +253,7 @@ mod tests {
         let written = node.object(stays).await;
         assert!(written.is_some());
         confirm_clock(&node);
-        assert_eq!(node.replica.expire(place(stays).partition, Bytes::new()).await, Ok((1, None)));
+        assert_eq!(node.replica.upkeep().expire(place(stays).partition, Bytes::new()).await, Ok((1, None)));
         assert_eq!(node.replica.storage().get(Keyspace::Objects, &place(removed).stored).unwrap(), None);
         assert_eq!(node.object(stays).await, written, "it was acknowledged, and never expires");
     }
@@ -269,8 +268,8 @@ mod tests {
         }
         confirm_clock(&node);
         let partition = place(&keys[0]).partition;
-        let (dropped, next) = node.replica.expire(partition, Bytes::new()).await.unwrap();
+        let (dropped, next) = node.replica.upkeep().expire(partition, Bytes::new()).await.unwrap();
         assert_eq!(dropped, 4);
-        assert_eq!(node.replica.expire(partition, next.unwrap()).await, Ok((2, None)));
+        assert_eq!(node.replica.upkeep().expire(partition, next.unwrap()).await, Ok((2, None)));
     }
 }

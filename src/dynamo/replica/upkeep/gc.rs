@@ -250,41 +250,42 @@ impl GcStates {
     }
 }
 
-impl Replica {
+/// The replica's GC epochs, and its steps of a GC round.
+#[derive(Clone, Copy)]
+pub(crate) struct Gc<'a> {
+    pub(in crate::dynamo::replica) replica: &'a Replica,
+}
+
+impl Gc<'_> {
     /// Returns the GC epoch that labels reads of a partition. Call it before reading the data.
-    #[must_use]
-    pub fn epoch(&self, partition: PartitionId) -> Epoch {
-        self.inner.gc_states.read_epoch(partition, &self.inner.health)
+    pub(crate) fn epoch(self, partition: PartitionId) -> Epoch {
+        self.replica.inner.gc_states.read_epoch(partition, &self.replica.inner.health)
     }
 
     /// Returns the read epoch for a partition no longer owned. Ignores newer layouts, because such data gets no
     /// rollback check.
-    #[must_use]
-    pub fn unowned_epoch(&self, partition: PartitionId) -> Epoch {
-        self.inner.gc_states.marked_epoch(partition)
+    pub(crate) fn unowned_epoch(self, partition: PartitionId) -> Epoch {
+        self.replica.inner.gc_states.marked_epoch(partition)
     }
 
     /// Returns the oldest GC epoch from which a partition accepts data. Call it after reading the data for a reply.
-    #[must_use]
-    pub fn sealed(&self, partition: PartitionId) -> Epoch {
-        self.inner.gc_states.sealed(partition)
+    pub(crate) fn sealed(self, partition: PartitionId) -> Epoch {
+        self.replica.inner.gc_states.sealed(partition)
     }
 
     /// Returns the highest GC epoch that any replica of the partition is known to have sealed.
-    #[must_use]
-    pub fn highest_known_sealed(&self, partition: PartitionId) -> Epoch {
-        self.inner.gc_states.of(partition).map_or(Epoch::FIRST, |gc_state| gc_state.highest_known_sealed())
+    pub(crate) fn highest_known_sealed(self, partition: PartitionId) -> Epoch {
+        self.replica.inner.gc_states.of(partition).map_or(Epoch::FIRST, |gc_state| gc_state.highest_known_sealed())
     }
 
     /// Records the GC epochs that a partition's replicas have sealed and may have drained. As their fallback, this node
     /// then rejects older hints.
-    pub async fn record_peer_epochs(
-        &self,
+    pub(crate) async fn record_peer_epochs(self,
         partition: PartitionId,
         sealed: Epoch,
         drained: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.run(partition, move |shard| {
+        self.replica.run(partition, move |shard| {
             shard.check_writable()?;
             shard.record_peer_epochs(partition, sealed, drained)
         })
@@ -292,39 +293,36 @@ impl Replica {
     }
 
     /// Returns the partition's GC status, which the GC coordinator requests before any other step.
-    #[must_use]
-    pub fn rounds(&self, partition: PartitionId) -> GcStatus {
-        let epoch = self.inner.gc_states.epoch(partition);
+    pub(crate) fn rounds(self, partition: PartitionId) -> GcStatus {
+        let epoch = self.replica.inner.gc_states.epoch(partition);
         GcStatus {
             epoch,
-            ..self.inner.gc_states.of(partition).map_or_else(GcStatus::default, |gc_state| gc_state.status())
+            ..self.replica.inner.gc_states.of(partition).map_or_else(GcStatus::default, |gc_state| gc_state.status())
         }
     }
 
     /// Returns the partitions with a GC round that still has to be completed.
-    #[must_use]
-    pub fn unfinished_rounds(&self) -> Vec<PartitionId> {
-        let books = self.inner.gc_states.read();
+    pub(crate) fn unfinished_rounds(self) -> Vec<PartitionId> {
+        let books = self.replica.inner.gc_states.read();
         books.iter().filter(|(_, gc_state)| gc_state.is_sealing()).map(|(partition, _)| *partition).collect()
     }
 
     /// Removes garbage-collected dots from a client's context or session token. Reads need not wait for them, and no
     /// replica still stores a value they superseded.
-    pub fn strip_collected_dots(&self, place: &Place, shown: &mut VersionVector) {
-        self.inner.gc_states.strip_context(place, shown);
+    pub(crate) fn strip_collected_dots(self, place: &Place, shown: &mut VersionVector) {
+        self.replica.inner.gc_states.strip_context(place, shown);
     }
 
     /// Returns whether collected dots are still filtered from incoming objects. Another GC round, even an empty one,
     /// ends that.
-    #[must_use]
-    pub fn still_filters_dots(&self, partition: PartitionId) -> bool {
-        self.inner.gc_states.of(partition).is_some_and(|gc_state| gc_state.has_dropped_dots())
+    pub(crate) fn still_filters_dots(self, partition: PartitionId) -> bool {
+        self.replica.inner.gc_states.of(partition).is_some_and(|gc_state| gc_state.has_dropped_dots())
     }
 
     /// Adopts a layout that has been flushed. `gained` lists its partitions that still await transfer.
-    pub fn follow_layout(&self, version: u64, gained: BTreeSet<PartitionId>) {
-        let books = &self.inner.gc_states;
-        let gains = !gained.is_empty() && !self.inner.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE);
+    pub(crate) fn follow_layout(self, version: u64, gained: BTreeSet<PartitionId>) {
+        let books = &self.replica.inner.gc_states;
+        let gains = !gained.is_empty() && !self.replica.inner.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE);
         // Update the rejection rules before publishing the layout version that they compare against.
         books.closed.fetch_max(version, Ordering::AcqRel);
         *books.gained.write() = gained;
@@ -334,14 +332,14 @@ impl Replica {
 
     /// Abandons unsealed GC rounds and stops marking rounds of layouts before `version`. Call it before flushing that
     /// layout.
-    pub async fn close_rounds(&self, version: u64) -> Result<(), ReplicaError> {
-        self.inner.gc_states.closed.fetch_max(version, Ordering::AcqRel);
+    pub(crate) async fn close_rounds(self, version: u64) -> Result<(), ReplicaError> {
+        self.replica.inner.gc_states.closed.fetch_max(version, Ordering::AcqRel);
         // An in-flight mark may have missed the update, so wait for each storage thread's queue.
-        for thread in 0..self.inner.queues.len() {
-            self.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
+        for thread in 0..self.replica.inner.queues.len() {
+            self.replica.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
         }
         let marked: Vec<PartitionId> = {
-            let books = self.inner.gc_states.read();
+            let books = self.replica.inner.gc_states.read();
             books.iter().filter(|(_, gc_state)| gc_state.is_marked()).map(|(partition, _)| *partition).collect()
         };
         for partition in marked {
@@ -352,38 +350,36 @@ impl Replica {
 
     /// Sets this data directory's first layout version and returns the entry to persist with it. Epochs sealed earlier
     /// do not indicate a rollback.
-    pub fn set_first_layout(&self, version: u64) -> (Bytes, Bytes) {
-        self.inner.gc_states.first_layout.fetch_max(version, Ordering::AcqRel);
+    pub(crate) fn set_first_layout(self, version: u64) -> (Bytes, Bytes) {
+        self.replica.inner.gc_states.first_layout.fetch_max(version, Ordering::AcqRel);
         (Bytes::from_static(meta_keys::GC_SINCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 
     /// Resets the GC rounds of a partition gained in `layout`, discarding any from earlier ownership.
-    pub async fn begin_ownership(&self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn begin_ownership(self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
         self.update_gc_state(partition, move |_, gc_state| gc_state.begin_ownership(layout)).await
     }
 
     /// Like [`Self::begin_ownership`], but the caller must flush before it adopts the layout.
-    pub(crate) async fn prepare_ownership(&self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn prepare_ownership(self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
         self.change_gc_state(partition, Durability::Os, move |_, gc_state| gc_state.begin_ownership(layout)).await
     }
 
     /// Returns whether this node's replies for a partition count toward quorums.
-    #[must_use]
-    pub fn counts_toward_quorum(&self, partition: PartitionId) -> bool {
-        self.can_serve_partition(partition)
+    pub(crate) fn counts_toward_quorum(self, partition: PartitionId) -> bool {
+        self.replica.can_serve_partition(partition)
     }
 
     /// Marks a GC round if the local objects match its list exactly. `live` is the newest layout version, if all live
     /// layouts give the partition the same replicas.
     /// `owns` returns whether this node replicates a bucket in the partition.
-    pub async fn mark(
-        &self,
+    pub(crate) async fn mark(self,
         partition: PartitionId,
         round: GcRound,
         live: Option<u64>,
         owns: BucketFn<bool>,
     ) -> Result<Result<(), GcMarkError>, ReplicaError> {
-        if !self.can_serve_partition(partition) {
+        if !self.replica.can_serve_partition(partition) {
             return Err(ReplicaError::Syncing);
         }
         self.update_gc_state(partition, move |shard, gc_state| {
@@ -396,19 +392,19 @@ impl Replica {
 
     /// Stops accepting hints read before `epoch` and returns whether none remains. Reference hints do not count,
     /// because their data is read at delivery.
-    pub async fn drain(&self, partition: PartitionId, epoch: Epoch) -> Result<bool, ReplicaError> {
+    pub(crate) async fn drain(self, partition: PartitionId, epoch: Epoch) -> Result<bool, ReplicaError> {
         self.update_gc_state(partition, move |_, gc_state| gc_state.drain(epoch)).await?;
-        self.run(partition, move |shard| shard.has_no_hints_before(partition, epoch)).await?
+        self.replica.run(partition, move |shard| shard.has_no_hints_before(partition, epoch)).await?
     }
 
     /// Returns whether this node stores no hinted objects for the partition.
-    pub async fn has_no_hinted_objects(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
-        self.run(partition, move |shard| shard.has_no_hints_before(partition, Epoch(u64::MAX))).await?
+    pub(crate) async fn has_no_hinted_objects(self, partition: PartitionId) -> Result<bool, ReplicaError> {
+        self.replica.run(partition, move |shard| shard.has_no_hints_before(partition, Epoch(u64::MAX))).await?
     }
 
     /// Seals a marked GC round. Fails while the partition is unsynced or a listed key is quarantined, because the
     /// marked tombstones may have been lost.
-    pub async fn seal(&self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
+    pub(crate) async fn seal(self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
         let sealed = self.update_gc_state(partition, move |shard, gc_state| {
             if gc_state.status().rounds.get(&id) == Some(&GcStage::Marked)
                 && !shard.env.buggify.breaks(bugs::SEAL_WITHOUT_VERIFYING)
@@ -427,8 +423,7 @@ impl Replica {
 
     /// Discards a GC round that another replica can no longer mark. `abandoned` means only that the GC coordinator did
     /// not see all marks; a replica that has sealed the round then keeps it.
-    pub async fn forget_round(
-        &self,
+    pub(crate) async fn forget_round(self,
         partition: PartitionId,
         id: GcRoundId,
         abandoned: bool,
@@ -438,44 +433,42 @@ impl Replica {
 
     /// Returns the GC state to send to a node that syncs this partition. Returns `None` during an unfinished round or
     /// after a rollback. Other unsynced partitions qualify, because GC state is always flushed.
-    #[must_use]
-    pub fn export_gc_state(&self, partition: PartitionId) -> Option<GcStateTransfer> {
-        if self.inner.health.is_rolled_back(partition) {
+    pub(crate) fn export_gc_state(self, partition: PartitionId) -> Option<GcStateTransfer> {
+        if self.replica.inner.health.is_rolled_back(partition) {
             return None;
         }
-        self.inner.gc_states.of(partition).unwrap_or_default().to_transfer().ok()
+        self.replica.inner.gc_states.of(partition).unwrap_or_default().to_transfer().ok()
     }
 
     /// Like [`Self::export_gc_state`], but includes an unfinished round, in which the receiver takes this node's place.
-    pub(crate) fn export_unfinished_gc_state(&self, partition: PartitionId) -> Option<GcStateTransfer> {
-        let gc_state = self.inner.gc_states.of(partition).unwrap_or_default();
-        (!self.inner.health.is_rolled_back(partition)).then(|| gc_state.to_unfinished_transfer())
+    pub(crate) fn export_unfinished_gc_state(self, partition: PartitionId) -> Option<GcStateTransfer> {
+        let gc_state = self.replica.inner.gc_states.of(partition).unwrap_or_default();
+        (!self.replica.inner.health.is_rolled_back(partition)).then(|| gc_state.to_unfinished_transfer())
     }
 
     /// Applies another replica's GC state; call it before merging that replica's data. If the state reveals a local
     /// rollback, marks the partition rolled back and fails instead, since applying it would make the stale data look
     /// current.
-    pub async fn import_gc_state(&self, partition: PartitionId, transfer: GcStateTransfer) -> Result<(), ReplicaError> {
+    pub(crate) async fn import_gc_state(self, partition: PartitionId, transfer: GcStateTransfer) -> Result<(), ReplicaError> {
         if self.missed_sealed_epoch(partition, transfer.sealed())
-            && !self.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
+            && !self.replica.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
             self.flag_rollback(partition).await?;
             return Err(ReplicaError::Syncing);
         }
-        self.record_missed_gc(partition, transfer.sealed()).await?;
+        self.replica.record_missed_gc(partition, transfer.sealed()).await?;
         self.update_gc_state(partition, move |_, gc_state| gc_state.apply_transfer(transfer)).await
     }
 
     /// Returns whether this store has no record of marking an epoch that another replica has sealed, which proves a
     /// rollback.
-    #[must_use]
-    pub fn missed_sealed_epoch(&self, partition: PartitionId, sealed: Epoch) -> bool {
-        sealed > self.inner.gc_states.marked_epoch(partition)
+    pub(crate) fn missed_sealed_epoch(self, partition: PartitionId, sealed: Epoch) -> bool {
+        sealed > self.replica.inner.gc_states.marked_epoch(partition)
     }
 
     /// Marks a partition as rolled back, excluding it from quorums until it is resynced from all other replicas.
-    pub async fn flag_rollback(&self, partition: PartitionId) -> Result<(), ReplicaError> {
-        self.run(partition, move |shard| {
+    pub(crate) async fn flag_rollback(self, partition: PartitionId) -> Result<(), ReplicaError> {
+        self.replica.run(partition, move |shard| {
             if shard.health.is_rolled_back(partition) {
                 return Ok(());
             }
@@ -487,7 +480,7 @@ impl Replica {
 
     /// Starts rejecting data read before an epoch that another replica has sealed. Does nothing if this store missed
     /// that epoch; it needs [`Self::reset_partition`] instead.
-    pub async fn refuse_before(&self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
+    pub(crate) async fn refuse_before(self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
         if sealed <= self.sealed(partition) || self.missed_sealed_epoch(partition, sealed) {
             return Ok(());
         }
@@ -495,11 +488,11 @@ impl Replica {
     }
 
     /// Marks a partition as rolled back even if it already is, which invalidates any resync progress.
-    async fn restart_resync(&self, partition: PartitionId) -> Result<(), ReplicaError> {
-        if self.inner.buggify.breaks(bugs::RESET_KEEPS_RECOVERY_PROGRESS) {
+    async fn restart_resync(self, partition: PartitionId) -> Result<(), ReplicaError> {
+        if self.replica.inner.buggify.breaks(bugs::RESET_KEEPS_RECOVERY_PROGRESS) {
             return self.flag_rollback(partition).await;
         }
-        self.run(partition, move |shard| shard.mark_rolled_back(partition)).await?
+        self.replica.run(partition, move |shard| shard.mark_rolled_back(partition)).await?
     }
 
     /// Resets a rolled-back partition: assigns a new ownership ID, deletes the buckets that have other replicas, and
@@ -507,81 +500,76 @@ impl Replica {
     ///
     /// `sealed` is the highest epoch any replica is known to have sealed. Any resync restarts, because the data merged
     /// so far is deleted too. After a crash midway, the rollback is detected again.
-    pub async fn reset_partition(
-        &self,
+    pub(crate) async fn reset_partition(self,
         partition: PartitionId,
         transfer: GcStateTransfer,
         sealed: Epoch,
         shared: BucketFn<bool>,
     ) -> Result<u64, ReplicaError> {
         self.restart_resync(partition).await?;
-        self.record_lost_entries(partition).await?;
+        self.replica.record_lost_entries(partition).await?;
         // Data merged from now on is kept, so reject stale data first. The marked epoch is unchanged, so a crash does
         // not hide the rollback.
-        if !self.inner.buggify.breaks(bugs::RESET_ACCEPTS_SEALED_EPOCHS) {
+        if !self.replica.inner.buggify.breaks(bugs::RESET_ACCEPTS_SEALED_EPOCHS) {
             let sealed = sealed.max(transfer.sealed());
             self.update_gc_state(partition, move |_, gc_state| gc_state.refuse_before(sealed)).await?;
         }
-        self.renew_ownership_ids(vec![partition]).await?;
-        let deleted = self.forget(partition, shared).await?;
+        self.replica.upkeep().renew_ownership_ids(vec![partition]).await?;
+        let deleted = self.replica.upkeep().forget(partition, shared).await?;
         self.update_gc_state(partition, move |_, gc_state| gc_state.apply_transfer(transfer)).await?;
         Ok(deleted)
     }
 
     /// Removes the tombstones of a sealed GC round and returns the number of keys changed. Later writes get timestamps
     /// above all removed ones.
-    pub async fn drop_round(
-        &self,
+    pub(crate) async fn drop_round(self,
         partition: PartitionId,
         id: GcRoundId,
     ) -> Result<Result<u64, NoSuchRound>, ReplicaError> {
-        self.run(partition, move |shard| shard.drop_round(partition, id)).await?
+        self.replica.run(partition, move |shard| shard.drop_round(partition, id)).await?
     }
 
     /// Returns whether the partition has no local objects.
-    pub fn is_partition_empty(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
+    pub(crate) fn is_partition_empty(self, partition: PartitionId) -> Result<bool, ReplicaError> {
         let (first, end) = range_of(partition);
         let to = end.as_ref().map_or(Unbounded, |end| Excluded(&end[..]));
-        match self.inner.storage.scan(Keyspace::Index, Included(&first[..]), to).next() {
+        match self.replica.inner.storage.scan(Keyspace::Index, Included(&first[..]), to).next() {
             None => Ok(true),
             Some(entry) => entry.map(|_| false).map_err(ReplicaError::from),
         }
     }
 
     /// Returns whether a partition needs a scan for GC candidates.
-    #[must_use]
-    pub fn may_hold_deletions(&self, partition: PartitionId) -> bool {
-        self.inner.gc_states.no_candidates.get(partition.0 as usize).is_none_or(|none| !none.load(Ordering::Acquire))
+    pub(crate) fn may_hold_deletions(self, partition: PartitionId) -> bool {
+        self.replica.inner.gc_states.no_candidates.get(partition.0 as usize).is_none_or(|none| !none.load(Ordering::Acquire))
     }
 
     /// Clears the partition's needs-scan flag before a GC scan. Later deletes set it again.
-    pub fn begin_gc_scan(&self, partition: PartitionId) {
-        if let Some(none) = self.inner.gc_states.no_candidates.get(partition.0 as usize) {
+    pub(crate) fn begin_gc_scan(self, partition: PartitionId) {
+        if let Some(none) = self.replica.inner.gc_states.no_candidates.get(partition.0 as usize) {
             none.store(true, Ordering::Release);
         }
     }
 
     /// Flags a partition for another GC scan because candidates remain.
-    pub fn request_gc_scan(&self, partition: PartitionId) {
-        self.inner.gc_states.flag_candidates(partition);
+    pub(crate) fn request_gc_scan(self, partition: PartitionId) {
+        self.replica.inner.gc_states.flag_candidates(partition);
     }
 
     /// Runs `step` on a partition's GC state and flushes any change.
-    async fn update_gc_state<T: Send + 'static>(
-        &self,
+    async fn update_gc_state<T: Send + 'static>(self,
         partition: PartitionId,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
         self.change_gc_state(partition, Durability::Flush, step).await
     }
 
-    async fn change_gc_state<T: Send + 'static>(
-        &self,
+    async fn change_gc_state<T: Send + 'static>(self,
         partition: PartitionId,
         durability: Durability,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.run(partition, move |shard| {
+        self.replica.run(partition, move |shard| {
             shard.check_writable()?;
             let before = shard.gc_states.of(partition).unwrap_or_default();
             let mut gc_state = (*before).clone();

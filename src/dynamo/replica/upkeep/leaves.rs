@@ -20,7 +20,7 @@ use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::{leaf_key, leaf_of_key, parse_leaf_key};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{digest_of_record, horizon_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
@@ -183,22 +183,21 @@ pub(in crate::dynamo::replica) enum Suspects<'a> {
     Unexplained(&'a BTreeSet<Bytes>),
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Sums the leaves of a span. The returned scan follows the writes until it is dropped. Calls `rest` with the time of
     /// each step but the last.
-    pub(super) async fn sum_leaves<R: Future<Output = ()>>(
-        &self,
+    pub(super) async fn sum_leaves<R: Future<Output = ()>>(self,
         span: &Span,
         rest: impl Fn(Duration) -> R,
     ) -> Result<Arc<Mutex<LeafScan>>, ReplicaError> {
         let scan = LeafScan::new(span);
-        let scan = self.run(span.partition, move |shard| shard.leaf_scans.add(scan)).await?;
-        let grid = self.inner.grid;
+        let scan = self.replica.run(span.partition, move |shard| shard.leaf_scans.add(scan)).await?;
+        let grid = self.replica.inner.grid;
         let mut after = Bytes::new();
         loop {
-            let began = self.inner.clock.now();
+            let began = self.replica.inner.clock.now();
             let step = || {
-                let health = Arc::clone(&self.inner.health);
+                let health = Arc::clone(&self.replica.inner.health);
                 let read = move |storage: &dyn Storage, span: &Span| {
                     LeafSums::read(storage, &health, grid, span, KEYS_PER_STEP)
                 };
@@ -213,15 +212,14 @@ impl Replica {
                     Ok(next.filter(|_| !scan.is_spoilt))
                 })
             };
-            let Some(next) = self.retry_if_overloaded(step).await? else { return Ok(scan) };
+            let Some(next) = self.replica.retry_if_overloaded(step).await? else { return Ok(scan) };
             after = next;
-            rest(self.inner.clock.now().since(began)).await;
+            rest(self.replica.inner.clock.now().since(began)).await;
         }
     }
 
     /// Makes leaves equal to the sums of their keys, and returns how many were wrong.
-    pub(super) async fn correct_leaves<R: Future<Output = ()>>(
-        &self,
+    pub(super) async fn correct_leaves<R: Future<Output = ()>>(self,
         partition: PartitionId,
         suspects: Suspects<'_>,
         rest: impl Fn(Duration) -> R,
@@ -240,7 +238,7 @@ impl Replica {
                 let job = || {
                     let scan = Arc::clone(&scan);
                     let some = leaves[left..].to_vec();
-                    self.run(partition, move |shard| {
+                    self.replica.run(partition, move |shard| {
                         let scan = scan.lock();
                         // The stored leaves lack what an unfinished move has yet to add.
                         if scan.is_spoilt || shard.continue_move(partition)? {
@@ -253,7 +251,7 @@ impl Replica {
                         Ok::<_, ReplicaError>(Some(wrong))
                     })
                 };
-                match self.retry_if_overloaded(job).await?? {
+                match self.replica.retry_if_overloaded(job).await?? {
                     Some(some) if left == 0 => return Ok(wrong + some),
                     Some(some) => {
                         wrong += some;
@@ -267,9 +265,9 @@ impl Replica {
     }
 
     /// Returns the keys of the leaves that a partition has or should have.
-    async fn all_leaves(&self, partition: PartitionId, scan: &Mutex<LeafScan>) -> Result<Vec<Bytes>, ReplicaError> {
+    async fn all_leaves(self, partition: PartitionId, scan: &Mutex<LeafScan>) -> Result<Vec<Bytes>, ReplicaError> {
         let mut leaves: BTreeSet<Bytes> = self.leaves(partition).await?.into_keys().collect();
-        let classes = &self.key_facts(partition).classes;
+        let classes = &self.replica.recovery().key_facts(partition).classes;
         let mut after = Bound::Unbounded;
         loop {
             // Every write in the partition needs the scan's lock.
@@ -289,19 +287,18 @@ impl Replica {
     }
 
     /// Returns a partition's stored Merkle leaves.
-    pub async fn leaves(&self, partition: PartitionId) -> Result<Leaves, ReplicaError> {
-        self.run_read(partition, move |storage| read_leaves(storage, partition)).await
+    pub(crate) async fn leaves(self, partition: PartitionId) -> Result<Leaves, ReplicaError> {
+        self.replica.run_read(partition, move |storage| read_leaves(storage, partition)).await
     }
 
     /// Recomputes Merkle leaves from the index and returns how many were wrong. Skips leaves that cover an unknown
     /// digest. If a wrong leaf was readable, assigns the partition a new ownership ID and marks it for anti-entropy.
-    pub async fn recompute(&self, partition: PartitionId, leaves: BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
+    pub(crate) async fn recompute(self, partition: PartitionId, leaves: BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
         self.recompute_paced(partition, leaves, no_rest).await
     }
 
     /// Like [`Self::recompute`], but calls `rest` with the time of each step.
-    pub(crate) async fn recompute_paced<R: Future<Output = ()>>(
-        &self,
+    pub(crate) async fn recompute_paced<R: Future<Output = ()>>(self,
         partition: PartitionId,
         leaves: BTreeSet<Bytes>,
         rest: impl Fn(Duration) -> R,

@@ -14,3 +14,11 @@ pub(super) mod old_copies;
 pub(super) mod pressure;
 pub(super) mod scan;
 pub(super) mod scrub;
+
+use super::Replica;
+
+/// The replica's steps of counting, expiry, deletion and scrubbing, which the workers in `repair` drive.
+#[derive(Clone, Copy)]
+pub(crate) struct Upkeep<'a> {
+    pub(in crate::dynamo::replica) replica: &'a Replica,
+}

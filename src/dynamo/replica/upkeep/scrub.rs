@@ -32,7 +32,7 @@ use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::{index_digest, index_entry};
 use crate::dynamo::replica::place::{Place, leaf_key, leaf_of_key, name_of};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
@@ -144,20 +144,20 @@ impl IndexChunk {
     }
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Verifies one chunk of a partition after key `after`, and quarantines damaged keys.
-    pub async fn scrub(&self, partition: PartitionId, after: Bytes) -> Result<Scrubbed, ReplicaError> {
+    pub(crate) async fn scrub(self, partition: PartitionId, after: Bytes) -> Result<Scrubbed, ReplicaError> {
         let span = Span::of(partition).after(&after);
-        if !self.inner.health.is_read_only() {
-            let classes = Arc::clone(&self.key_facts(partition).classes);
-            let grid = self.inner.grid;
+        if !self.replica.inner.health.is_read_only() {
+            let classes = Arc::clone(&self.replica.recovery().key_facts(partition).classes);
+            let grid = self.replica.inner.grid;
             let span = span.clone();
             let check = move |storage: &dyn Storage| scrub_if_intact(storage, grid, &classes, &span);
-            if let Some(done) = self.run_read(partition, check).await? {
+            if let Some(done) = self.replica.run_read(partition, check).await? {
                 return Ok(done);
             }
         }
-        let (mut done, doubtful) = self.run(partition, move |shard| shard.scrub(&span)).await??;
+        let (mut done, doubtful) = self.replica.run(partition, move |shard| shard.scrub(&span)).await??;
         if !doubtful.is_empty() {
             done.leaves_mended = self.correct_leaves(partition, Suspects::Damaged(&doubtful), no_rest).await?;
         }

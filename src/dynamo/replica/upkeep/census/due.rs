@@ -8,7 +8,7 @@ use super::super::scan::{Chunk, Span, end_of};
 use super::rows::{Table, generation_prefix};
 use crate::dynamo::replica::index::{needs_pruning, needs_tombstone_gc};
 use crate::dynamo::replica::place::bucket_of;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::Object;
 use crate::protocol::merkle::{NO_EXPIRY_HOUR, hour_of};
@@ -115,7 +115,7 @@ impl DueKey {
     }
 }
 
-/// Returns the cursor from which [`Replica::due_keys`] reads every value that has an expiry. Each is due for
+/// Returns the cursor from which `Upkeep::due_keys` reads every value that has an expiry. Each is due for
 /// [`Task::Collect`] at that time.
 pub(in crate::dynamo::replica) fn first_expiry_row(partition: PartitionId) -> Bytes {
     Table::Expiring.span(&Span::of(partition)).after
@@ -158,10 +158,9 @@ pub(super) fn read(
     Ok(Chunk { items, next: None })
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Reads a partition's due index after the row `after`, as [`read`] does. Has the index rebuilt if it is damaged.
-    pub(in crate::dynamo::replica) async fn due_keys(
-        &self,
+    pub(in crate::dynamo::replica) async fn due_keys(self,
         partition: PartitionId,
         after: &Bytes,
         max: usize,

@@ -14,7 +14,7 @@ use super::super::scan::{Chunk, Span};
 use super::rows::{Table, generation_prefix};
 use super::sizes::{MAX_BUCKETS, Size};
 use crate::dynamo::replica::place::bucket_of;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::Object;
 use crate::protocol::types::{Bucket, PartitionId, Wall};
@@ -198,15 +198,14 @@ fn read(storage: &dyn Storage, span: &Span, now: Wall) -> Result<Chunk<Cursor>, 
     Ok(Chunk { items, next: None })
 }
 
-impl Replica {
+impl Upkeep<'_> {
     /// Deducts the values that have expired by now from the sizes of the buckets that `includes` selects.
-    pub(crate) async fn deduct_expired(
-        &self,
+    pub(crate) async fn deduct_expired(self,
         partition: PartitionId,
         includes: impl Fn(&Bucket) -> bool,
     ) -> Result<(), ReplicaError> {
-        let now = self.now();
-        let due = self.inner.census.tally(partition).map(|mut tally| tally.expired.due(now));
+        let now = self.replica.now();
+        let due = self.replica.inner.census.tally(partition).map(|mut tally| tally.expired.due(now));
         for (prefix, through) in due.unwrap_or_default() {
             let mut next = bucket_of(&prefix).filter(&includes).map(|_| through);
             while let Some(after) = next {
@@ -217,8 +216,7 @@ impl Replica {
     }
 
     /// Advances a cursor, unless another caller has. Returns its position if it is still behind `now`.
-    async fn deduct_chunk(
-        &self,
+    async fn deduct_chunk(self,
         partition: PartitionId,
         prefix: Bytes,
         after: Bytes,

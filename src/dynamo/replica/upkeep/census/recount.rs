@@ -10,17 +10,17 @@ use super::super::scan::{Chunk, Limit, Span};
 use super::rows::Table;
 use super::{Contribution, Tally, Task, due};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::dynamo::replica::{Upkeep, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::decode_object;
 use crate::protocol::types::{PartitionId, Wall};
 
 const KEYS_PER_STEP: usize = 1024;
 
-impl Replica {
+impl Upkeep<'_> {
     /// Returns the partitions whose census needs a scan.
-    pub(crate) fn uncounted_partitions(&self) -> Vec<PartitionId> {
-        self.inner
+    pub(crate) fn uncounted_partitions(self) -> Vec<PartitionId> {
+        self.replica.inner
             .census
             .iter()
             .filter(|(_, tally)| tally.lock().needs_scan())
@@ -29,23 +29,22 @@ impl Replica {
     }
 
     /// Completes when a partition has come to need a scan since the last call.
-    pub(crate) async fn wait_for_uncounted_partition(&self) {
-        self.inner.census.scan_needed.notified().await;
+    pub(crate) async fn wait_for_uncounted_partition(self) {
+        self.replica.inner.census.scan_needed.notified().await;
     }
 
     /// Runs the scans that a partition's census needs. Calls `rest` with the time of each step.
-    pub(crate) async fn complete_census<R: Future<Output = ()>>(
-        &self,
+    pub(crate) async fn complete_census<R: Future<Output = ()>>(self,
         partition: PartitionId,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
-        let census = &self.inner.census;
+        let census = &self.replica.inner.census;
         let cursor = |select: fn(&Tally) -> &Option<Bytes>| select(&*census.tally(partition)?).clone();
         loop {
-            let mut began = self.inner.clock.now();
+            let mut began = self.replica.inner.clock.now();
             if census.doubts_leaves(partition) {
                 self.correct_leaves(partition, Suspects::All, &rest).await?;
-                began = self.inner.clock.now();
+                began = self.replica.inner.clock.now();
             } else if let Some(after) = cursor(|tally| &tally.tombstones.loaded_through) {
                 self.load_tombstones(partition, after).await?;
             } else if let Some(after) = cursor(|tally| &tally.counted_through) {
@@ -53,38 +52,37 @@ impl Replica {
             } else {
                 return Ok(());
             }
-            rest(self.inner.clock.now().since(began)).await;
+            rest(self.replica.inner.clock.now().since(began)).await;
         }
     }
 
     /// Reads the rows of a partition's census, and starts a recount if one is damaged. Calls `rest` with the time of each
     /// step but the last.
-    pub(crate) async fn scrub_census<R: Future<Output = ()>>(
-        &self,
+    pub(crate) async fn scrub_census<R: Future<Output = ()>>(self,
         partition: PartitionId,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
         for table in Table::BY_GENERATION {
             let mut after = Bytes::new();
             loop {
-                let began = self.inner.clock.now();
+                let began = self.replica.inner.clock.now();
                 let span = table.span(&Span::of(partition)).after(&after);
                 let read =
                     move |storage: &dyn Storage| span.read(storage, Keyspace::Merkle, Limit::keys(KEYS_PER_STEP));
-                match self.run_read(partition, read).await? {
+                match self.replica.run_read(partition, read).await? {
                     Ok(Chunk { next: Some(next), .. }) => after = next,
                     Ok(_) => break,
                     Err(error) => {
-                        return self.run(partition, move |shard| shard.recount_after(partition, &error)).await?;
+                        return self.replica.run(partition, move |shard| shard.recount_after(partition, &error)).await?;
                     }
                 }
-                rest(self.inner.clock.now().since(began)).await;
+                rest(self.replica.inner.clock.now().since(began)).await;
             }
         }
         Ok(())
     }
 
-    async fn count_objects(&self, partition: PartitionId, after: Bytes) -> Result<(), ReplicaError> {
+    async fn count_objects(self, partition: PartitionId, after: Bytes) -> Result<(), ReplicaError> {
         let step = self.scan_step(Span::of(partition).after(&after), read_contributions, move |shard, chunk| {
             shard.check_writable()?;
             let Chunk { items, next } = chunk?;
@@ -105,7 +103,7 @@ impl Replica {
         step.await
     }
 
-    async fn load_tombstones(&self, partition: PartitionId, after: Bytes) -> Result<(), ReplicaError> {
+    async fn load_tombstones(self, partition: PartitionId, after: Bytes) -> Result<(), ReplicaError> {
         let span = Table::Due.span(&Span::of(partition)).after(&after);
         let read = |storage: &dyn Storage, span: &Span| {
             due::read(storage, span, KEYS_PER_STEP, |key| key.due.task == Task::Collect)

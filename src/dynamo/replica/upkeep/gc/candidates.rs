@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::super::census::{DueKey, DueKeys, Task, first_expiry_row, is_expiry_row};
 use super::super::leaves::no_rest;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{BucketFn, Replica, ReplicaError};
+use crate::dynamo::replica::{BucketFn, Gc, ReplicaError};
 use crate::platform::storage::Keyspace;
 use crate::protocol::causality::{Dot, Object, decode_object};
 use crate::protocol::gc::GcCandidate;
@@ -38,25 +38,23 @@ pub struct GcCandidates {
     pub next: Option<Bytes>,
 }
 
-impl Replica {
+impl Gc<'_> {
     /// Returns one page of GC candidates in the buckets selected by `includes_bucket`. `after` is empty or the last page's
     /// cursor. A tombstone is eligible if its last write and expiry are no later than `before`. If `few` is set, also lists
     /// entries to prune from version vectors with more than that many unused entries.
-    pub async fn deletions(
-        &self,
+    pub(crate) async fn deletions(self,
         partition: PartitionId,
         after: Bytes,
         before: Wall,
         few: Option<usize>,
         includes_bucket: BucketFn<bool>,
     ) -> Result<GcCandidates, ReplicaError> {
-        self.complete_census(partition, no_rest).await?;
+        self.replica.upkeep().complete_census(partition, no_rest).await?;
         self.counted_deletions(partition, after, before, few, includes_bucket).await
     }
 
     /// Like [`Self::deletions`], but leaves the objects that the census has not reached.
-    pub(crate) async fn counted_deletions(
-        &self,
+    pub(crate) async fn counted_deletions(self,
         partition: PartitionId,
         after: Bytes,
         before: Wall,
@@ -64,7 +62,7 @@ impl Replica {
         includes_bucket: BucketFn<bool>,
     ) -> Result<GcCandidates, ReplicaError> {
         let includes = Arc::clone(&includes_bucket);
-        let holds = Arc::clone(&self.inner.expiry_holds);
+        let holds = Arc::clone(&self.replica.inner.expiry_holds);
         let is_due = move |key: &DueKey| {
             let is_wanted = match key.due.task {
                 Task::Expire => false,
@@ -78,12 +76,12 @@ impl Replica {
             };
             is_wanted && key.due.time <= before.0 && includes(&key.bucket)
         };
-        let due = self.due_keys(partition, &after, MAX_RECORDS_PER_JOB, is_due).await?;
+        let due = self.replica.upkeep().due_keys(partition, &after, MAX_RECORDS_PER_JOB, is_due).await?;
         let DueKeys { selected, skipped } = due.items;
         let mut found = if selected.is_empty() {
             GcCandidates::default()
         } else {
-            self.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?
+            self.replica.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?
         };
         found.next = found.next.or(due.next);
         if is_expiry_row(&after) {
@@ -97,10 +95,10 @@ impl Replica {
             }
         }
         if found.young > 0 && found.next.is_none() {
-            let count = self.count_tombstones(partition, before, &*includes_bucket);
+            let count = self.replica.upkeep().count_tombstones(partition, before, &*includes_bucket);
             found.young = found.young.max(count.total - count.ripe);
         }
-        if self.health().disk_space().pressure().collects_early() {
+        if self.replica.health().disk_space().pressure().collects_early() {
             found.next.get_or_insert_with(|| first_expiry_row(partition));
         }
         Ok(found)
