@@ -172,7 +172,7 @@ need_redis() {
 need_cassandra() {
   local tool
   for tool in java mvn go; do
-    have "$tool" || die "the comparison with Cassandra needs $tool. Install it, or choose other systems with --system."
+    have "$tool" || die "the comparison with Cassandra needs $tool. Install it, or run scripts/bench peers."
   done
   java -version 2>&1 | grep 'version "17[."]' >/dev/null || die "Cassandra 5 needs JDK 17 as the first java on PATH"
   mkdir -p "$TOOLS"
@@ -186,7 +186,7 @@ need_cassandra() {
       "-DoutputDirectory=$CASSANDRA_JARS" >&2
     cp benches/cassandra/pom.xml "$CASSANDRA_JARS.pom"
   fi
-  go build -C benches/ycsb -o "$tools/quorate-ycsb"
+  go build -C benches/generator -o "$tools/quorate-generator"
 }
 
 need_promtool() {

@@ -1,7 +1,9 @@
-# The settings that all nodes share. Addresses, ports and the commit log's mode are set on the command line.
+# The settings that all nodes share. Addresses and ports are set on the command line.
 partitioner: org.apache.cassandra.dht.Murmur3Partitioner
 endpoint_snitch: SimpleSnitch
 num_tokens: 16
+# Like the other systems, a node flushes a write before it acknowledges it.
+commitlog_sync: batch
 seed_provider:
   - class_name: org.apache.cassandra.locator.SimpleSeedProvider
     parameters:
@@ -31,4 +33,3 @@ commitlog_disk_access_mode: auto
 trickle_fsync: true
 # BTI tables do not use the key cache.
 key_cache_size: 0MiB
-paxos_variant: v2

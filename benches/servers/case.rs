@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Result;
 use crate::client::atomic::Version;
-use crate::client::{Client, Protocol, RequestError};
+use crate::client::{Client, Protocol, RequestError, idempotency_header};
 use crate::load::{self, CONNECTIONS};
 use crate::measurement::Measurement;
 use crate::report::{number, table};
@@ -33,10 +33,6 @@ pub(crate) enum Request {
     Increment,
     /// A transaction that puts two keys.
     PutPair,
-    /// A put with a new idempotency key.
-    IdempotentPut,
-    /// An increment with a new idempotency key.
-    IdempotentIncrement,
     /// A read of the newest keys of a group, whose prefix is the target.
     Newest,
 }
@@ -102,9 +98,7 @@ impl Case {
             Request::Get if matches!(self.protocol, Protocol::EtcdJson) => client.get(target, VALUE.len()).await,
             Request::Get => client.send("GET", target, &[]).await,
             Request::Newest => client.read_newest(target).await,
-            Request::Increment => client.send("PATCH", target, INCREMENT).await,
-            Request::IdempotentPut => client.send_with("PUT", target, &idempotency_header(), VALUE).await,
-            Request::IdempotentIncrement => client.send_with("PATCH", target, &idempotency_header(), INCREMENT).await,
+            Request::Increment => client.send_with("PATCH", target, &idempotency_header(), INCREMENT).await,
             Request::CompareAndSet => {
                 client.compare_and_set(target, version.get(), VALUE).await.map(|new| version.set(new))
             }
@@ -141,10 +135,6 @@ pub(crate) async fn retry(mut request: impl AsyncFnMut() -> Result<(), RequestEr
 pub(crate) fn comparison(cases: &[Case]) -> String {
     let header = "Request | Per second | CPU, µs | Errors, retried | Compared with | Rate ratio | CPU ratio";
     table(header, cases.iter().map(|case| case.row(cases)))
-}
-
-fn idempotency_header() -> String {
-    format!("Idempotency-Key: {}\r\n", unique_number())
 }
 
 fn unique_number() -> u64 {

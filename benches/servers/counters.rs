@@ -14,16 +14,14 @@ const COUNTERS: &str = "counters";
 
 fn cases(count: usize) -> Vec<Case> {
     let keys = |prefix: &str| (0..count).map(|index| format!("{prefix}{index}")).collect::<Vec<_>>();
-    let (plain, idempotent, hot) = (keys("key"), keys("idempotent"), ["hot".to_owned()]);
+    let (plain, hot) = (keys("key"), ["hot".to_owned()]);
     vec![
         Case::new("Quorum PUT", Request::Put, BUCKET, &plain, None),
         Case::new("Increment", Request::Increment, COUNTERS, &plain, Some(0)),
-        Case::new("Quorum PUT with Idempotency-Key", Request::IdempotentPut, BUCKET, &idempotent, None),
-        Case::new("Increment with Idempotency-Key", Request::IdempotentIncrement, COUNTERS, &idempotent, Some(2)),
         Case::new("Quorum PUT of one key", Request::Put, BUCKET, &hot, None),
-        Case::new("Increment of one key", Request::Increment, COUNTERS, &hot, Some(4)),
+        Case::new("Increment of one key", Request::Increment, COUNTERS, &hot, Some(2)),
         Case::new("Quorum GET", Request::Get, BUCKET, &plain, None),
-        Case::new("GET of a counter", Request::Get, COUNTERS, &plain, Some(6)),
+        Case::new("GET of a counter", Request::Get, COUNTERS, &plain, Some(4)),
     ]
 }
 

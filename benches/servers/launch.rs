@@ -24,18 +24,6 @@ pub(crate) struct Plan {
     pub(crate) quorate_ports: Vec<[u16; 3]>,
 }
 
-impl Plan {
-    /// Gives each Quorate node a Redis listener. Returns their addresses, separated by commas.
-    pub(crate) fn add_redis_listeners(&mut self, first_port: u16) -> Result<String> {
-        let ports = free_ports::<1>(first_port, self.nodes.len())?;
-        let addresses: Vec<_> = ports.iter().map(|[port]| format!("127.0.0.1:{port}")).collect();
-        for (arguments, address) in self.nodes.iter_mut().zip(&addresses) {
-            arguments.push_str(&format!(" --redis-listen {address}"));
-        }
-        Ok(addresses.join(","))
-    }
-}
-
 pub(crate) fn quorate(binary: &Path, size: usize, settings: &[String], first_port: u16) -> Result<Plan> {
     quorate_with_joiners(binary, size, 0, settings, first_port)
 }
@@ -118,14 +106,14 @@ pub(crate) fn redis(first_port: u16) -> Result<Plan> {
     })
 }
 
-/// Starts three nodes with further JVM `options`. Also returns their CQL addresses, separated by commas.
-pub(crate) fn cassandra(jars: &[PathBuf], options: &str, first_port: u16) -> Result<(Nodes, String)> {
+/// Starts three nodes. Also returns their CQL addresses, separated by commas.
+pub(crate) fn cassandra(jars: &[PathBuf], first_port: u16) -> Result<(Nodes, String)> {
     // The seeds in cassandra.yaml. Drivers expect the nodes to differ in their hosts and not in their ports.
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
     let [peer, client] = free_ports::<2>(first_port, 1)?[0];
     let nodes = hosts.map(|host| {
         format!(
-            "@jvm.options @paths.options {options} \
+            "@jvm.options @paths.options \
              -Dcassandra.settings.listen_address={host} -Dcassandra.settings.storage_port={peer} \
              -Dcassandra.settings.rpc_address={host} -Dcassandra.settings.native_transport_port={client} \
              org.apache.cassandra.service.CassandraDaemon"

@@ -18,6 +18,7 @@ mod counters;
 #[path = "../../tests/support/faults.rs"]
 #[allow(dead_code, reason = "the tests use further faults")]
 mod faults;
+mod generated;
 mod growth;
 mod hints;
 mod indexes;
@@ -30,11 +31,9 @@ mod measurement;
 mod nodes;
 mod options;
 mod overhead;
-mod page_cache;
 mod peers;
 mod process;
 mod ranges;
-mod release;
 mod report;
 mod requests;
 mod scale;
@@ -42,7 +41,6 @@ mod sick;
 mod tail;
 mod three_nodes;
 mod watch;
-mod ycsb;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -67,21 +65,18 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
-    /// Compare Quorate with etcd, Redis and Cassandra
-    Peers {
-        #[command(flatten)]
-        filter: peers::Filter,
+    /// Compare Quorate with etcd and Cassandra, for a minute per load, on data of twice a node's memory
+    Sustained {
+        /// Run only these systems
+        #[arg(long, value_delimiter = ',')]
+        system: Vec<generated::System>,
         #[command(flatten)]
         options: Options,
     },
-    /// Compare Quorate with its last release, on small writes and on reads of many keys
-    Release {
-        /// The binary of that release
-        #[arg(long, value_name = "FILE")]
-        baseline: PathBuf,
-        /// Run only these parts
-        #[arg(long, value_delimiter = ',')]
-        part: Vec<release::Part>,
+    /// Compare Quorate with etcd and Redis, at several value sizes
+    Peers {
+        #[command(flatten)]
+        filter: peers::Filter,
         #[command(flatten)]
         options: Options,
     },
@@ -178,8 +173,8 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
     let (options, unfiltered) = match &benchmark {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Sick { system, options } => (options, system.is_empty()),
-        Benchmark::Release { options, .. }
-        | Benchmark::Requests { options, .. }
+        Benchmark::Requests { options, .. }
+        | Benchmark::Sustained { options, .. }
         | Benchmark::Scale { options, .. }
         | Benchmark::Cost { options, .. }
         | Benchmark::Growth { options, .. }
@@ -214,16 +209,15 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         | Benchmark::Requests { .. }
         | Benchmark::Sick { .. }
         | Benchmark::Batches { .. } => 2.0,
-        Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
     let mut report = Report::new(options, unfiltered)?;
     let started = Instant::now();
     match &benchmark {
         Benchmark::Requests { selection, .. } => requests::run(options, selection, &report).await?,
+        Benchmark::Sustained { system, .. } => generated::sustained::run(options, system, &report).await?,
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
-        Benchmark::Release { baseline, part, .. } => release::run(options, baseline, part, &mut report).await?,
-        Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
+        Benchmark::Scale { part, .. } => scale::run(options, part, &report).await?,
         Benchmark::Join { trickle: false, .. } => join::run(options, &report).await?,
         Benchmark::Join { trickle: true, .. } => join_trickle::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,
@@ -232,7 +226,7 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         Benchmark::Counters(_) => counters::run(options, &report).await?,
         Benchmark::Ranges(_) => ranges::run(options, &report).await?,
         Benchmark::Indexes(_) => indexes::run(options, &report).await?,
-        Benchmark::Queries(_) => ycsb::queries::run(options, &report).await?,
+        Benchmark::Queries(_) => generated::queries::run(options, &report).await?,
         Benchmark::Batches { baseline, .. } => batches::run(options, baseline.as_deref(), &report).await?,
         Benchmark::Tail { part, seconds, .. } => tail::run(options, part, *seconds, &mut report).await?,
         Benchmark::Cost { baseline, .. } => cost::run(options, baseline.as_deref(), &report).await?,

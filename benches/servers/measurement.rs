@@ -15,8 +15,6 @@ pub(crate) struct Measurement {
     pub(crate) cpu_seconds: f64,
     /// Bytes that all nodes wrote to disk.
     pub(crate) bytes_written: u64,
-    /// Bytes that all nodes read from disk, and not from the page cache.
-    pub(crate) bytes_read: u64,
 }
 
 impl Measurement {
@@ -27,7 +25,6 @@ impl Measurement {
         self.elapsed += round.elapsed;
         self.cpu_seconds += round.cpu_seconds;
         self.bytes_written += round.bytes_written;
-        self.bytes_read += round.bytes_read;
     }
 
     pub(crate) fn per_second(&self) -> f64 {
@@ -36,10 +33,6 @@ impl Measurement {
 
     pub(crate) fn cpu_micros(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.latencies.len() as f64
-    }
-
-    pub(crate) fn kib_read_per_request(&self) -> f64 {
-        self.bytes_read as f64 / 1024.0 / self.latencies.len() as f64
     }
 
     pub(crate) fn p99_millis(&self) -> f64 {

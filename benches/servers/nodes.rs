@@ -11,7 +11,6 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::measurement::Measurement;
-use crate::page_cache::PageCache;
 use crate::{Result, process};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,7 +87,6 @@ impl Drop for Server {
 pub(crate) struct Usage {
     cpu_seconds: f64,
     bytes_written: u64,
-    bytes_read: u64,
 }
 
 pub(crate) struct Nodes {
@@ -144,16 +142,6 @@ impl Nodes {
         self.servers[node].start(&self.program)
     }
 
-    /// Shuts all nodes down cleanly, and starts them on their data with `new` in place of the arguments `old`.
-    pub(crate) async fn restart_all_with(&mut self, old: &str, new: &str) -> Result<()> {
-        self.stop_all().await?;
-        for server in &mut self.servers {
-            server.arguments = server.arguments.replace(old, new);
-            server.start(&self.program)?;
-        }
-        Ok(())
-    }
-
     /// Shuts all nodes down cleanly.
     pub(crate) async fn stop_all(&mut self) -> Result<()> {
         // A node that has already stopped needs no signal.
@@ -176,15 +164,9 @@ impl Nodes {
         self.servers.iter_mut().try_for_each(Server::check_running)
     }
 
-    /// Moves the nodes' files into or out of the page cache.
-    pub(crate) fn prepare(&self, cache: PageCache) -> Result<()> {
-        Ok(self.servers.iter().try_for_each(|server| cache.prepare(server.dir.path()))?)
-    }
-
     pub(crate) fn usage(&self) -> Result<Usage> {
-        let total = |label| Result::<u64>::Ok(self.counters("io", label)?.iter().sum());
-        let (bytes_written, bytes_read) = (total("write_bytes:")?, total("read_bytes:")?);
-        Ok(Usage { cpu_seconds: self.cpu_seconds(), bytes_written, bytes_read })
+        let bytes_written = self.counters("io", "write_bytes:")?.iter().sum();
+        Ok(Usage { cpu_seconds: self.cpu_seconds(), bytes_written })
     }
 
     /// Waits for the background work that a load left behind, and adds the usage since `before` to its measurement.
@@ -196,7 +178,6 @@ impl Nodes {
         Ok(Measurement {
             cpu_seconds: after.cpu_seconds - before.cpu_seconds,
             bytes_written: after.bytes_written - before.bytes_written,
-            bytes_read: after.bytes_read - before.bytes_read,
             ..measurement
         })
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::socket::{RequestError, Socket};
-use super::{Client, etcd, http};
+use super::{Client, etcd, http, idempotency_header};
 
 /// The linearizable bucket.
 pub(crate) const STRICT: &str = "strict";
@@ -31,7 +31,7 @@ impl Client {
     /// Writes a value without a context. Other systems than Quorate take the whole target as the key.
     pub(crate) async fn write(&mut self, target: &str, value: &[u8]) -> Result<(), RequestError> {
         match self {
-            Self::Quorate(_) => self.send("PUT", target, value).await,
+            Self::Quorate(_) => self.send_with("PUT", target, &idempotency_header(), value).await,
             _ => self.put(target, value).await,
         }
     }
@@ -44,7 +44,7 @@ impl Client {
         };
         let (head, _) = http::call_with_headers(socket, "GET", &format!("/v1/kv/{target}"), "", &[]).await?;
         let context = format!("Quorate-Context: {}\r\n", http::header(&head, "quorate-context")?);
-        self.send_with("PUT", target, &context, value).await
+        self.send_with("PUT", target, &(context + &idempotency_header()), value).await
     }
 
     /// Replaces a value that has the `expected` version, and returns the new one. A conflict is an error.

@@ -7,6 +7,8 @@ mod http;
 mod redis;
 mod socket;
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
 
 pub(crate) use socket::RequestError;
@@ -43,7 +45,9 @@ impl Client {
 
     pub(crate) async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), RequestError> {
         match self {
-            Self::Quorate(socket) => http::call(socket, "PUT", &object_path(key), value).await.map(drop),
+            Self::Quorate(socket) => {
+                http::call_with_headers(socket, "PUT", &object_path(key), &idempotency_header(), value).await.map(drop)
+            }
             Self::EtcdGrpc(channel) => etcd::put(channel, key, value).await,
             Self::EtcdJson(socket) => etcd::put_json(socket, key, value).await,
             Self::Redis(socket) => redis::set(socket, key, value, 1).await,
@@ -112,6 +116,12 @@ async fn configure_bucket(socket: &mut Socket) -> Result<(), RequestError> {
         http::call(socket, "PUT", &path, br#"{"blind_writes":"overwrite"}"#).await?;
     }
     Ok(())
+}
+
+/// Returns the header that the shipped clients add to every write, with a new key of the usual length.
+pub(crate) fn idempotency_header() -> String {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    format!("Idempotency-Key: {:032x}\r\n", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 fn object_path(key: &str) -> String {

@@ -14,7 +14,6 @@ pub(super) enum System {
     Etcd,
     EtcdJson,
     Redis,
-    Cassandra,
 }
 
 impl System {
@@ -24,7 +23,6 @@ impl System {
             Self::Etcd => "etcd",
             Self::EtcdJson => "etcd (JSON)",
             Self::Redis => "Redis",
-            Self::Cassandra => "Cassandra",
         }
     }
 
@@ -39,7 +37,6 @@ impl System {
             Self::Etcd => launch::etcd(Protocol::EtcdGrpc, options.first_port),
             Self::EtcdJson => launch::etcd(Protocol::EtcdJson, options.first_port),
             Self::Redis => launch::redis(options.first_port),
-            Self::Cassandra => Err("only go-ycsb can load Cassandra".into()),
         }
     }
 }

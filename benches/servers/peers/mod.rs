@@ -1,4 +1,4 @@
-//! Runs the same workloads on Quorate, etcd and Redis, and starts the comparison with Cassandra.
+//! Runs the same workloads on Quorate, etcd and Redis.
 
 mod cases;
 mod results;
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::Result;
 use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::measurement::Measurement;
 use crate::options::{Options, selected};
 use crate::report::{self, Report};
-use crate::{Result, ycsb};
 use cases::{Case, Size, System, Workload};
 use results::Results;
 
@@ -35,10 +35,10 @@ pub(crate) struct Filter {
     /// Run only these systems
     #[arg(long, value_delimiter = ',')]
     system: Vec<System>,
-    /// Run only these workloads, and not Cassandra
+    /// Run only these workloads
     #[arg(long, value_delimiter = ',', ignore_case = true)]
     workload: Vec<Workload>,
-    /// Run only these value sizes, and not Cassandra
+    /// Run only these value sizes
     #[arg(long, value_delimiter = ',', ignore_case = true)]
     size: Vec<Size>,
 }
@@ -50,22 +50,7 @@ impl Filter {
 }
 
 pub(crate) async fn run(options: &Options, filter: &Filter, report: &mut Report) -> Result<()> {
-    let mut systems = selected(&filter.system);
-    let all_cases = filter.workload.is_empty() && filter.size.is_empty();
-    if !all_cases && filter.system.contains(&System::Cassandra) {
-        return Err("--workload and --size do not apply to Cassandra".into());
-    }
-    let with_cassandra = systems.pop_if(|last| *last == System::Cassandra).is_some() && all_cases;
-    if !with_cassandra || systems.iter().any(|system| *system != System::Quorate) {
-        compare(options, filter, &systems, report).await?;
-    }
-    if with_cassandra {
-        ycsb::run(options, systems.contains(&System::Quorate), report).await?;
-    }
-    Ok(())
-}
-
-async fn compare(options: &Options, filter: &Filter, systems: &[System], report: &mut Report) -> Result<()> {
+    let systems = selected(&filter.system);
     let mut versions = Vec::new();
     for system in systems.iter().filter(|system| **system != System::Quorate) {
         versions.push(format!("{} {}", system.name(), report::version(&system.plan(options)?.program)?));

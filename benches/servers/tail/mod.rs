@@ -20,7 +20,7 @@ use crate::growth::api::{Api, wait_for};
 use crate::load::Load;
 use crate::options::{Options, selected};
 use crate::report::{Report, number, table};
-use crate::{Result, launch, process};
+use crate::{Result, launch};
 
 const VALUE_SIZE: usize = 1024;
 const MEMORY_MIB: u32 = 128;
@@ -132,8 +132,9 @@ pub(crate) async fn run(options: &Options, filter: &[Part], seconds: Option<u64>
     let cluster = Cluster::start(plan, VALUE_SIZE, keys).await?;
     cluster.nodes.settle().await;
     let mut subject = Subject { binary: options.quorate(), cluster, apis, joiner, keys };
-    // Deleting files can stall the disk, so they stay until the end.
-    let backups = process::scratch()?;
+    // The guide advises another device than the nodes' disk, for which memory stands in.
+    let device = std::env::var_os("BENCH_BACKUP_DIR").unwrap_or("/dev/shm".into());
+    let backups = tempfile::Builder::new().prefix("quorate-bench-").tempdir_in(device)?;
 
     let mut rows = Vec::new();
     for part in selected(filter) {

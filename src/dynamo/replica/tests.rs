@@ -419,7 +419,10 @@ async fn unsynced_partition_rejects_quorum_reads_and_client_writes() {
     assert!(next.replica.read_for_recovery(place("k")).await.is_ok(), "recovery reads are still served");
     next.merge("k", &written.object, MergeCause::Written).await.unwrap();
     let resync_token = next.replica.health().resync_token(partition).unwrap();
-    assert!(!next.replica.recovery().mark_synced(partition, resync_token + 1).await.unwrap(), "the resync token does not match");
+    assert!(
+        !next.replica.recovery().mark_synced(partition, resync_token + 1).await.unwrap(),
+        "the resync token does not match"
+    );
     assert_eq!(next.replica.read(place("k")).await, Err(ReplicaError::Syncing));
     assert!(next.replica.recovery().mark_synced(partition, resync_token).await.unwrap());
     assert_eq!(next.object("k").await, Some(written.object));

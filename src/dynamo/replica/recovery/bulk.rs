@@ -53,7 +53,10 @@ impl Recovery<'_> {
                 self.replica.inject_overload()?;
                 let (outcome, merged) = oneshot::channel();
                 let (answer, committed) = oneshot::channel();
-                self.replica.send(requests[0].place.partition, Op::MergeMany { requests: requests.to_vec(), outcome, answer })?;
+                self.replica.send(
+                    requests[0].place.partition,
+                    Op::MergeMany { requests: requests.to_vec(), outcome, answer },
+                )?;
                 committed.await.unwrap_or(Err(ReplicaError::Stopping))?;
                 merged.await.unwrap_or(Err(ReplicaError::Stopping))
             };

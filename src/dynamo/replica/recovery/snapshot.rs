@@ -168,7 +168,8 @@ impl<'a> Recovery<'a> {
     ///
     /// # Errors
     /// The job's error, or [`StorageError::Io`] if the store does not support copies.
-    pub(crate) async fn with_copies<T: Send + 'static>(self,
+    pub(crate) async fn with_copies<T: Send + 'static>(
+        self,
         job: impl FnOnce(&dyn Copies) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let storage = std::sync::Arc::clone(&self.replica.inner.storage);
@@ -200,7 +201,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Runs blocking work on a new thread, or inline in simulation.
-    async fn run_blocking<T: Send + 'static>(self,
+    async fn run_blocking<T: Send + 'static>(
+        self,
         name: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StorageError> {

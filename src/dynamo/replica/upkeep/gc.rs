@@ -280,16 +280,18 @@ impl Gc<'_> {
 
     /// Records the GC epochs that a partition's replicas have sealed and may have drained. As their fallback, this node
     /// then rejects older hints.
-    pub(crate) async fn record_peer_epochs(self,
+    pub(crate) async fn record_peer_epochs(
+        self,
         partition: PartitionId,
         sealed: Epoch,
         drained: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            shard.check_writable()?;
-            shard.record_peer_epochs(partition, sealed, drained)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                shard.check_writable()?;
+                shard.record_peer_epochs(partition, sealed, drained)
+            })
+            .await?
     }
 
     /// Returns the partition's GC status, which the GC coordinator requests before any other step.
@@ -373,7 +375,8 @@ impl Gc<'_> {
     /// Marks a GC round if the local objects match its list exactly. `live` is the newest layout version, if all live
     /// layouts give the partition the same replicas.
     /// `owns` returns whether this node replicates a bucket in the partition.
-    pub(crate) async fn mark(self,
+    pub(crate) async fn mark(
+        self,
         partition: PartitionId,
         round: GcRound,
         live: Option<u64>,
@@ -404,7 +407,11 @@ impl Gc<'_> {
 
     /// Seals a marked GC round. Fails while the partition is unsynced or a listed key is quarantined, because the
     /// marked tombstones may have been lost.
-    pub(crate) async fn seal(self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
+    pub(crate) async fn seal(
+        self,
+        partition: PartitionId,
+        id: GcRoundId,
+    ) -> Result<Result<(), NoSuchRound>, ReplicaError> {
         let sealed = self.update_gc_state(partition, move |shard, gc_state| {
             if gc_state.status().rounds.get(&id) == Some(&GcStage::Marked)
                 && !shard.env.buggify.breaks(bugs::SEAL_WITHOUT_VERIFYING)
@@ -423,7 +430,8 @@ impl Gc<'_> {
 
     /// Discards a GC round that another replica can no longer mark. `abandoned` means only that the GC coordinator did
     /// not see all marks; a replica that has sealed the round then keeps it.
-    pub(crate) async fn forget_round(self,
+    pub(crate) async fn forget_round(
+        self,
         partition: PartitionId,
         id: GcRoundId,
         abandoned: bool,
@@ -449,7 +457,11 @@ impl Gc<'_> {
     /// Applies another replica's GC state; call it before merging that replica's data. If the state reveals a local
     /// rollback, marks the partition rolled back and fails instead, since applying it would make the stale data look
     /// current.
-    pub(crate) async fn import_gc_state(self, partition: PartitionId, transfer: GcStateTransfer) -> Result<(), ReplicaError> {
+    pub(crate) async fn import_gc_state(
+        self,
+        partition: PartitionId,
+        transfer: GcStateTransfer,
+    ) -> Result<(), ReplicaError> {
         if self.missed_sealed_epoch(partition, transfer.sealed())
             && !self.replica.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
@@ -468,14 +480,15 @@ impl Gc<'_> {
 
     /// Marks a partition as rolled back, excluding it from quorums until it is resynced from all other replicas.
     pub(crate) async fn flag_rollback(self, partition: PartitionId) -> Result<(), ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            if shard.health.is_rolled_back(partition) {
-                return Ok(());
-            }
-            shard.metrics.replica.rollback_proofs.inc();
-            shard.mark_rolled_back(partition)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                if shard.health.is_rolled_back(partition) {
+                    return Ok(());
+                }
+                shard.metrics.replica.rollback_proofs.inc();
+                shard.mark_rolled_back(partition)
+            })
+            .await?
     }
 
     /// Starts rejecting data read before an epoch that another replica has sealed. Does nothing if this store missed
@@ -500,7 +513,8 @@ impl Gc<'_> {
     ///
     /// `sealed` is the highest epoch any replica is known to have sealed. Any resync restarts, because the data merged
     /// so far is deleted too. After a crash midway, the rollback is detected again.
-    pub(crate) async fn reset_partition(self,
+    pub(crate) async fn reset_partition(
+        self,
         partition: PartitionId,
         transfer: GcStateTransfer,
         sealed: Epoch,
@@ -522,7 +536,8 @@ impl Gc<'_> {
 
     /// Removes the tombstones of a sealed GC round and returns the number of keys changed. Later writes get timestamps
     /// above all removed ones.
-    pub(crate) async fn drop_round(self,
+    pub(crate) async fn drop_round(
+        self,
         partition: PartitionId,
         id: GcRoundId,
     ) -> Result<Result<u64, NoSuchRound>, ReplicaError> {
@@ -541,7 +556,12 @@ impl Gc<'_> {
 
     /// Returns whether a partition needs a scan for GC candidates.
     pub(crate) fn may_hold_deletions(self, partition: PartitionId) -> bool {
-        self.replica.inner.gc_states.no_candidates.get(partition.0 as usize).is_none_or(|none| !none.load(Ordering::Acquire))
+        self.replica
+            .inner
+            .gc_states
+            .no_candidates
+            .get(partition.0 as usize)
+            .is_none_or(|none| !none.load(Ordering::Acquire))
     }
 
     /// Clears the partition's needs-scan flag before a GC scan. Later deletes set it again.
@@ -557,30 +577,33 @@ impl Gc<'_> {
     }
 
     /// Runs `step` on a partition's GC state and flushes any change.
-    async fn update_gc_state<T: Send + 'static>(self,
+    async fn update_gc_state<T: Send + 'static>(
+        self,
         partition: PartitionId,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
         self.change_gc_state(partition, Durability::Flush, step).await
     }
 
-    async fn change_gc_state<T: Send + 'static>(self,
+    async fn change_gc_state<T: Send + 'static>(
+        self,
         partition: PartitionId,
         durability: Durability,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            shard.check_writable()?;
-            let before = shard.gc_states.of(partition).unwrap_or_default();
-            let mut gc_state = (*before).clone();
-            let result = step(shard, &mut gc_state);
-            // An unchanged state is already on disk, as when a step is retried after a lost reply.
-            if gc_state != *before {
-                shard.commit_gc_state(partition, gc_state, Batch::new(), durability)?;
-            }
-            Ok(result)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                shard.check_writable()?;
+                let before = shard.gc_states.of(partition).unwrap_or_default();
+                let mut gc_state = (*before).clone();
+                let result = step(shard, &mut gc_state);
+                // An unchanged state is already on disk, as when a step is retried after a lost reply.
+                if gc_state != *before {
+                    shard.commit_gc_state(partition, gc_state, Batch::new(), durability)?;
+                }
+                Ok(result)
+            })
+            .await?
     }
 }
 

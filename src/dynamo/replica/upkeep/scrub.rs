@@ -32,7 +32,7 @@ use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::{index_digest, index_entry};
 use crate::dynamo::replica::place::{Place, leaf_key, leaf_of_key, name_of};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};

@@ -260,7 +260,8 @@ async fn rolled_back_replica_resets_its_partition() {
     whole.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
     let sealed = whole.replica.gc().sealed(partition);
     assert!(
-        behind.replica.gc().missed_sealed_epoch(partition, sealed) && !whole.replica.gc().missed_sealed_epoch(partition, sealed)
+        behind.replica.gc().missed_sealed_epoch(partition, sealed)
+            && !whole.replica.gc().missed_sealed_epoch(partition, sealed)
     );
     let actor = value.dot.actor;
     let transfer = whole.replica.gc().export_gc_state(partition).unwrap();
@@ -273,12 +274,20 @@ async fn rolled_back_replica_resets_its_partition() {
     let before = behind.replica.health().resync_token(partition).expect("the partition is unsynced");
     assert_eq!(
         behind
-            .replica.gc()
-            .reset_partition(partition, whole.replica.gc().export_gc_state(partition).unwrap(), sealed, Arc::new(|_| true))
+            .replica
+            .gc()
+            .reset_partition(
+                partition,
+                whole.replica.gc().export_gc_state(partition).unwrap(),
+                sealed,
+                Arc::new(|_| true)
+            )
             .await,
         Ok(1)
     );
-    assert!(!behind.replica.health().is_synced(partition) && !behind.replica.gc().missed_sealed_epoch(partition, sealed));
+    assert!(
+        !behind.replica.health().is_synced(partition) && !behind.replica.gc().missed_sealed_epoch(partition, sealed)
+    );
     assert!(
         !behind.replica.recovery().mark_synced(partition, before).await.unwrap(),
         "the reset invalidates earlier resync progress"
@@ -316,7 +325,10 @@ async fn reset_rejects_stale_epochs_before_deleting_data() {
         let seen = Arc::clone(&refused);
         // Called for each key just before it is deleted.
         let shared: BucketFn<bool> = Arc::new(move |_| {
-            assert!(replica.gc().missed_sealed_epoch(partition, sealed), "the rollback must stay detectable after a crash");
+            assert!(
+                replica.gc().missed_sealed_epoch(partition, sealed),
+                "the rollback must stay detectable after a crash"
+            );
             seen.store(replica.gc().sealed(partition) == sealed, Ordering::Release);
             true
         });
@@ -351,7 +363,11 @@ async fn each_rollback_safeguard_is_necessary() {
     let round = node.round(&["k"], 1, Vec::new());
     node.mark_round("k", &round).await.unwrap();
     node.replica.quarantine_key(place("k")).await;
-    assert_eq!(node.replica.gc().seal(partition, round.id()).await, Ok(Ok(())), "the injected bug seals a quarantined key");
+    assert_eq!(
+        node.replica.gc().seal(partition, round.id()).await,
+        Ok(Ok(())),
+        "the injected bug seals a quarantined key"
+    );
 }
 
 /// GC state survives a power loss, so the replica's epochs remain valid.
@@ -391,7 +407,11 @@ async fn seal_waits_for_recovery_of_data_lost_since_mark() {
     assert_eq!(node.replica.gc().seal(partition, round.id()).await, Err(ReplicaError::Damaged));
     let nothing = node.round(&[], 2, Vec::new());
     node.mark_round("k", &nothing).await.unwrap();
-    assert_eq!(node.replica.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "this round lists no quarantined key");
+    assert_eq!(
+        node.replica.gc().seal(partition, nothing.id()).await,
+        Ok(Ok(())),
+        "this round lists no quarantined key"
+    );
     node.replica.gc().flag_rollback(partition).await.unwrap();
     assert_eq!(node.replica.gc().seal(partition, round.id()).await, Err(ReplicaError::Syncing));
     assert_eq!(node.replica.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "it is sealed already");
@@ -421,7 +441,8 @@ async fn rollback_detection_uses_ownership_start_not_newest_layout() {
     disk.crash(&Entropy::seeded(5));
     let node = start_replica(&disk);
     assert!(
-        !node.replica.gc().missed_sealed_epoch(partition, sealed) && !node.replica.gc().missed_sealed_epoch(other, sealed),
+        !node.replica.gc().missed_sealed_epoch(partition, sealed)
+            && !node.replica.gc().missed_sealed_epoch(other, sealed),
         "the start of ownership is durable"
     );
     assert!(node.replica.gc().missed_sealed_epoch(partition, Epoch((LAYOUT + 1) << 32 | 1)));

@@ -48,10 +48,9 @@ func orderReader(db orders) senderFactory {
 	}
 }
 
-type quorateOrders struct{ *balancer[string] }
+type quorateOrders struct{ *balancer }
 
-func (quorate) openOrders() (orders, error) {
-	nodes := strings.Split(*httpNodes, ",")
+func (nodes quorate) openOrders() (orders, error) {
 	_, _, err := call("PUT", nodes[0]+"/v1/buckets/orders/indexes/by-customer", `{"fields":["/customer"]}`)
 	return quorateOrders{newBalancer(nodes)}, err
 }
@@ -68,7 +67,7 @@ func (db quorateOrders) readOrdersOf(customer int64) (int, error) {
 	return readPage(db.balancer, "orders", fmt.Sprintf("index=by-customer&eq=%d&limit=%d", customer, ordersPerCustomer))
 }
 
-type cassandraOrders cassandraAtomics
+type cassandraOrders cassandraRecords
 
 func (nodes cassandra) openOrders() (orders, error) {
 	session, err := connect(nodes...)

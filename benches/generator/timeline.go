@@ -50,10 +50,10 @@ func newestReader(db timelines) senderFactory {
 	}
 }
 
-type quorateTimelines struct{ *balancer[string] }
+type quorateTimelines struct{ *balancer }
 
-func (quorate) openTimelines() (timelines, error) {
-	return quorateTimelines{newBalancer(strings.Split(*httpNodes, ","))}, nil
+func (nodes quorate) openTimelines() (timelines, error) {
+	return quorateTimelines{newBalancer(nodes)}, nil
 }
 
 func (db quorateTimelines) post(room, number int64, text string) error {
@@ -67,7 +67,7 @@ func (db quorateTimelines) readNewest(room int64) (int, error) {
 	return readPage(db.balancer, "timelines", fmt.Sprintf("prefix=%d/&reverse=true&limit=%d", room, newest))
 }
 
-type cassandraTimelines cassandraAtomics
+type cassandraTimelines cassandraRecords
 
 func (nodes cassandra) openTimelines() (timelines, error) {
 	session, err := connect(nodes...)

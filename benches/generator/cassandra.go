@@ -1,14 +1,9 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"strings"
 
 	"github.com/gocql/gocql"
-	"github.com/magiconair/properties"
-	_ "github.com/pingcap/go-ycsb/db/cassandra"
-	"github.com/pingcap/go-ycsb/pkg/ycsb"
 )
 
 // cassandra is the CQL address of each node. gocql prepares every statement, sends requests to the nodes in turn, skips
@@ -18,10 +13,8 @@ type cassandra []string
 var schema = []string{
 	`CREATE KEYSPACE IF NOT EXISTS bench WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}`,
 	// A read of a small row decompresses a whole chunk, which has 16 KiB by default.
-	`CREATE TABLE IF NOT EXISTS bench.usertable (ycsb_key varchar PRIMARY KEY, field0 varchar)
+	`CREATE TABLE IF NOT EXISTS bench.records (key varchar PRIMARY KEY, value blob)
 	 WITH compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
-	`CREATE TABLE IF NOT EXISTS bench.registers (key varchar PRIMARY KEY, value varchar)`,
-	`CREATE TABLE IF NOT EXISTS bench.counters (key varchar PRIMARY KEY, value counter)`,
 	`CREATE TABLE IF NOT EXISTS bench.timelines (room bigint, number bigint, text varchar, PRIMARY KEY (room, number))
 	 WITH CLUSTERING ORDER BY (number DESC) AND compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
 	`CREATE TABLE IF NOT EXISTS bench.orders (number bigint PRIMARY KEY, customer bigint, text varchar)
@@ -43,7 +36,7 @@ func readRows(query *gocql.Query) (count int, err error) {
 // connect opens a session to the given nodes only.
 func connect(nodes ...string) (*gocql.Session, error) {
 	config := gocql.NewCluster(nodes...)
-	config.Consistency, config.SerialConsistency = gocql.Quorum, gocql.Serial
+	config.Consistency = gocql.Quorum
 	config.HostFilter = gocql.WhiteListHostFilter(nodes...)
 	return config.CreateSession()
 }
@@ -67,7 +60,7 @@ func (nodes cassandra) prepare() error {
 		sessions = append(sessions, session)
 	}
 	for index, session := range sessions {
-		statements := []string{`INSERT INTO bench.usertable (ycsb_key, field0) VALUES ('ready', 'yes')`}
+		statements := []string{`INSERT INTO bench.records (key, value) VALUES ('ready', 0x01)`}
 		if index == 0 {
 			statements = append(schema, statements...)
 		}
@@ -80,38 +73,21 @@ func (nodes cassandra) prepare() error {
 	return nil
 }
 
-func (cassandra) fieldLength() int { return valueSize }
+type cassandraRecords struct{ *gocql.Session }
 
-// openRecords opens go-ycsb's driver, which always uses QUORUM.
-func (nodes cassandra) openRecords(settings *properties.Properties) (ycsb.DB, error) {
-	settings.MustSet("cassandra.cluster", strings.Join(nodes, ","))
-	settings.MustSet("cassandra.keyspace", "bench")
-	return ycsb.GetDBCreator("cassandra").Create(settings)
-}
-
-func (nodes cassandra) openAtomics() (atomics, error) {
+func (nodes cassandra) openRecords() (records, error) {
 	session, err := connect(nodes...)
-	return cassandraAtomics{session}, err
+	return cassandraRecords{session}, err
 }
 
-type cassandraAtomics struct{ *gocql.Session }
-
-func (db cassandraAtomics) increment(_ context.Context, key string) error {
-	return db.Query(`UPDATE bench.counters SET value = value + 1 WHERE key = ?`, key).Exec()
+func (db cassandraRecords) get(key string) (value []byte, _ string, err error) {
+	err = db.Query(`SELECT value FROM bench.records WHERE key = ?`, key).Scan(&value)
+	if err == gocql.ErrNotFound {
+		err = nil
+	}
+	return value, "", err
 }
 
-// compareAndSet uses the value as its version.
-func (db cassandraAtomics) compareAndSet(key, expected, value string) (string, error) {
-	query := db.Query(`UPDATE bench.registers SET value = ? WHERE key = ? IF value = ?`, value, key, expected)
-	if expected == "" {
-		query = db.Query(`INSERT INTO bench.registers (key, value) VALUES (?, ?) IF NOT EXISTS`, key, value)
-	}
-	applied, err := query.MapScanCAS(map[string]any{})
-	if err != nil {
-		return "", err
-	}
-	if !applied {
-		return "", fmt.Errorf("%w: %s has changed", errWrongResult, key)
-	}
-	return value, nil
+func (db cassandraRecords) put(key string, value []byte, _, _ string) error {
+	return db.Query(`UPDATE bench.records SET value = ? WHERE key = ?`, value, key).Exec()
 }

@@ -1,10 +1,7 @@
-// Command quorate-ycsb sends go-ycsb's core workload to Cassandra or to Quorate, for `scripts/bench peers`.
+// Command quorate-generator sends the same load to Cassandra, etcd or Quorate, for `scripts/bench sustained` and `queries`.
 //
-// It prints "started" when the load begins. At the end it prints one line per request: the start and the latency in
-// microseconds, and the number of failed attempts.
-//
-// The workload and the drivers are go-ycsb's. Its own client loop is not used, because that has no time limit, does not
-// count the time for which a request is overdue, and drops failed inserts.
+// At the end it prints one line per request: the start and the latency in microseconds,
+// and the number of failed attempts.
 package main
 
 import (
@@ -29,10 +26,9 @@ const (
 )
 
 var (
-	systemName   = flag.String("system", "", "cassandra or quorate")
-	addresses    = flag.String("nodes", "", "the CQL or Redis address of each node, separated by commas")
-	httpNodes    = flag.String("http", "", "the HTTP address of each Quorate node, separated by commas")
-	workloadName = flag.String("workload", "", "prepare, load, a, b, c, cas, counter, post, newest, order or indexed")
+	systemName   = flag.String("system", "", "cassandra, etcd or quorate")
+	addresses    = flag.String("nodes", "", "the CQL, gRPC or HTTP address of each node, separated by commas")
+	workloadName = flag.String("workload", "", "prepare, load, insert, update, post, newest, order or indexed")
 	keys         = flag.Int64("keys", 1000, "the number of records")
 	clients      = flag.Int("clients", 64, "the most requests in flight")
 	duration     = flag.Duration("time", time.Second, "how long to send requests; a load also ends at its last key")
@@ -72,8 +68,7 @@ func retry(ctx context.Context, attempt func() error) error {
 
 // run sends requests until the workload ends. At a fixed rate, latency counts from the time when a request was due.
 func (c *client) run(send func() error, started time.Time, sent *atomic.Int64) {
-	// go-ycsb's Zipfian range includes the record count itself, so a load needs one more record.
-	size, isLoad := map[string]int64{"load": *keys + 1, "post": roomCount() * roomSize, "order": orderCount()}[*workloadName]
+	size, isLoad := map[string]int64{"load": *keys, "post": roomCount() * roomSize, "order": orderCount()}[*workloadName]
 	for {
 		number, due := sent.Add(1)-1, time.Since(started)
 		if *rate > 0 {
@@ -103,14 +98,12 @@ func main() {
 	log.SetFlags(0)
 	// The clients share the servers' cores, so they trade memory for CPU.
 	debug.SetGCPercent(1000)
-	// go-ycsb prints notes to stdout.
 	output := bufio.NewWriter(os.Stdout)
-	os.Stdout, _ = os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 
 	nodes := strings.Split(*addresses, ",")
-	system, found := map[string]system{"cassandra": cassandra(nodes), "quorate": quorate(nodes)}[*systemName]
+	system, found := map[string]system{"cassandra": cassandra(nodes), "etcd": etcd(nodes), "quorate": quorate(nodes)}[*systemName]
 	if !found {
-		log.Fatal("-system must be cassandra or quorate")
+		log.Fatal("-system must be cassandra, etcd or quorate")
 	}
 	if *workloadName == "prepare" {
 		check(system.prepare())
@@ -119,8 +112,6 @@ func main() {
 	newSender, err := openWorkload(system)
 	check(err)
 
-	fmt.Fprintln(output, "started")
-	check(output.Flush())
 	var running sync.WaitGroup
 	var sent atomic.Int64
 	all, started := make([]client, *clients), time.Now()
