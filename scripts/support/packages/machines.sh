@@ -82,9 +82,21 @@ create_machines() {
   done
 }
 
-# $1: machine. Then: options for qemu. The CPU is the oldest that the packaging guide allows.
+# The oldest CPU that the packaging guide allows.
+CPU=Westmere
+
+# Inside another virtual machine, KVM can lack that CPU's features, and a guest then never boots.
+accelerator() {
+  if qemu-system-x86_64 -accel kvm -cpu "$CPU,enforce" -nodefaults -display none -S -monitor stdio <<<quit &>/dev/null; then
+    echo kvm
+  else
+    echo tcg
+  fi
+}
+
+# $1: machine. Then: options for qemu.
 power_on() {
-  qemu-system-x86_64 -accel kvm -accel tcg -cpu Westmere -m 4G -nodefaults -display none -serial stdio \
+  qemu-system-x86_64 -accel "$(accelerator)" -cpu "$CPU" -m 4G -nodefaults -display none -serial stdio \
     -kernel "$STORE/machine/vmlinuz" -initrd "$STORE/machine/initrd.img" \
     -append "root=/dev/vda rw console=ttyS0 systemd.hostname=$1 systemd.journald.forward_to_console ${QUICK_BOOT[*]}" \
     -drive "file=$1.qcow2,if=virtio,cache=unsafe" -device virtio-rng \
