@@ -82,6 +82,7 @@ pub fn on_start(last: PreviousRun, answers: &[PeerRunRecord]) -> StartupDecision
         })
     };
     let confirms = |memory: &PeerRunRecord| memory.latest == Some((last.generation, last.boot));
+
     if answers.iter().any(|memory| memory.alive) {
         StartupDecision::Refused
     } else if answers.iter().any(contradicts) {

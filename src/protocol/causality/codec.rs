@@ -110,6 +110,7 @@ pub fn encode_object(object: &Object) -> Bytes {
     let values = || payloads().filter_map(|payload| payload.value.as_ref());
     let body: usize = values().map(Bytes::len).sum();
     let mut out = Vec::with_capacity(body + 64 + 16 * object.context().len() + 48 * object.recent().as_slice().len());
+
     out.put_u8(VERSION);
     match object.horizon() {
         Horizon::NOTHING => out.put_u8(HORIZON_NOTHING),
@@ -119,8 +120,10 @@ pub fn encode_object(object: &Object) -> Bytes {
             out.put_u64(at);
         }
     }
+
     put_len(&mut out, object.context().len());
     object.context().iter().for_each(|dot| put_dot(&mut out, dot));
+
     put_len(&mut out, object.siblings().len());
     for sibling in object.siblings() {
         // `Object` guarantees that the context covers every sibling, so this entry exists and is not older.
@@ -131,12 +134,14 @@ pub fn encode_object(object: &Object) -> Bytes {
         put_len(&mut out, sibling.payloads.len());
         sibling.payloads.iter().for_each(|payload| put_payload_head(&mut out, payload));
     }
+
     put_len(&mut out, object.recent().as_slice().len());
     for recent in object.recent().as_slice() {
         put_dot(&mut out, recent.dot);
         out.put_slice(&recent.id.0);
         out.put_slice(&recent.fingerprint.0);
     }
+
     values().for_each(|value| out.put_slice(value));
     out.into()
 }
@@ -146,6 +151,7 @@ pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
     let mut input = Input(&record);
     let horizon = input.version()?.horizon()?;
     let context = input.context()?;
+
     let count = input.len()?;
     // Reserve for the common case of one sibling, because the count is untrusted.
     let mut siblings: Vec<Sibling> = Vec::with_capacity(count.min(1));
@@ -163,6 +169,7 @@ pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
         siblings.push(Sibling { dot, payloads });
     }
     let recent = input.recent()?;
+
     let mut at = record.len() - input.0.len();
     let payloads = siblings.iter_mut().flat_map(|sibling| &mut sibling.payloads);
     for (payload, length) in payloads.zip(lengths) {
@@ -172,6 +179,7 @@ pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
         payload.value = Some(record.slice(at..end));
         at = end;
     }
+
     check(at == record.len(), "trailing bytes")?;
     let ordered = siblings.iter().all(|s| s.payloads.is_sorted_by(|a, b| a < b));
     check(ordered, "payloads out of order")?;
@@ -185,6 +193,7 @@ pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
     let mut input = Input(record);
     let horizon = input.version()?.horizon()?;
     let context = input.context()?;
+
     let count = input.len()?;
     let mut siblings: Vec<SiblingHead> = Vec::new();
     for _ in 0..count {
@@ -202,6 +211,7 @@ pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
         }
         siblings.push(SiblingHead { dot, is_tombstone, expires_at: last.filter(|_| !never) });
     }
+
     Ok(RecordHead { horizon, context, siblings })
 }
 
@@ -386,9 +396,11 @@ impl<'a> Input<'a> {
     fn sibling_dot(&mut self, context: &VersionVector, before: Option<Dot>) -> Result<Dot, RecordError> {
         let index = self.int()?;
         let below = self.int()?;
+
         let top = usize::try_from(index).ok().and_then(|index| context.entry(index));
         let dot = top.and_then(|top| Some(Dot::new(top.actor, Stamp(top.stamp.0.checked_sub(below)?))));
         let dot = dot.ok_or(RecordError::Malformed("a sibling that the context does not cover"))?;
+
         check(before.is_none_or(|before| before < dot), "siblings out of order")?;
         Ok(dot)
     }
@@ -403,6 +415,7 @@ impl<'a> Input<'a> {
     fn payload_head(&mut self) -> Result<(Payload, Option<u64>), RecordError> {
         let flags = self.byte()?;
         check(flags & !(HAS_VALUE | HAS_CONTENT_TYPE | HAS_META | EXPIRES) == 0, "unknown payload flag")?;
+
         let written_at = Wall(self.int()?);
         let expires_at = if flags & EXPIRES != 0 { Some(Wall(self.int()?)) } else { None };
         let content_type = if flags & HAS_CONTENT_TYPE != 0 { Some(self.text()?) } else { None };
@@ -414,6 +427,7 @@ impl<'a> Input<'a> {
     fn meta(&mut self) -> Result<BTreeMap<String, String>, RecordError> {
         let count = self.len()?;
         check(count > 0, "empty metadata map")?;
+
         let mut meta = BTreeMap::new();
         for _ in 0..count {
             let name = self.text()?;
@@ -430,6 +444,7 @@ impl<'a> Input<'a> {
         if self.0.len() / 48 < count {
             return Err(RecordError::Truncated);
         }
+
         let one = |input: &mut Self| {
             Ok(RecentRequest {
                 dot: input.dot()?,

@@ -161,21 +161,25 @@ impl TokenKeys {
         if token.len() > max_len {
             return Err(ContextError::TooLarge { len: token.len(), max: max_len });
         }
+
         let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| ContextError::Damaged)?;
         let (head, body) = bytes.split_first_chunk::<HEAD_LEN>().ok_or(ContextError::Damaged)?;
         let [version, protocol, theirs @ ..] = *head;
         let claimed = [kind, kind.other()].into_iter().find(|k| k.byte() == protocol).ok_or(ContextError::Damaged)?;
+
         let (generation, entries) = match (version, body.split_first_chunk()) {
             (VERSION_WITHOUT_GENERATION, _) => (0, body),
             (VERSION_WITH_GENERATION, Some((generation, entries))) => (u64::from_be_bytes(*generation), entries),
             _ => return Err(ContextError::Damaged),
         };
         let vector = decode_entries(entries).map_err(|_| ContextError::Damaged)?;
+
         // Try every key, so that timing does not reveal which one matched.
         let genuine = self
             .0
             .iter()
             .fold(false, |found, key| found | constant_time_eq(mac(&hash(key, version, id, body), claimed), &theirs));
+
         match (genuine, claimed) {
             (false, _) => Err(ContextError::Foreign),
             (true, TokenKind::Floor) if kind == TokenKind::Context => Err(ContextError::FloorAsContext),
@@ -201,6 +205,7 @@ impl TokenBuilder {
             token.extend(generation.to_be_bytes());
         }
         encode_entries(vector, &mut token);
+
         let hash_with = |key| hash(key, version, id, &token[HEAD_LEN..]);
         let hash = keys.first().map_or_else(|| blake3::Hash::from_bytes([0; 32]), hash_with);
         Self { token, hash }

@@ -280,6 +280,7 @@ impl Object {
         if left.siblings.is_empty() && !self.siblings.is_empty() {
             return Some(Self::new());
         }
+
         let retired: Vec<Dot> = left.unused_entries().filter(|entry| entries.contains(entry)).collect();
         left.context.remove_entries(&retired);
         (left.siblings.len() < self.siblings.len() || !retired.is_empty()).then_some(left)
@@ -290,6 +291,7 @@ impl Object {
         if self == other {
             return Merged::default();
         }
+
         let (merged, clashes) = self.merged(other, rules);
         let changed = merged != *self;
         *self = merged;
@@ -323,6 +325,7 @@ impl Object {
                 }
             }
         }
+
         let mut merged = Self {
             context: self.context.clone(),
             siblings,

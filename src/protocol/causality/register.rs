@@ -119,6 +119,7 @@ impl Object {
         if payload.meta.contains_key(FREES_META) {
             return true;
         }
+
         let Some(stored) = self.proposal().and_then(|proposal| proposal.payloads.first()) else { return false };
         let is_small = payload.value.as_ref().is_some_and(|value| value.len() <= MAX_LEASE_BYTES);
         let is_renewal = is_small && payload.expires_at.is_some() && payload.value == stored.value;

@@ -36,6 +36,7 @@ impl GcState {
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(VERSION);
         [self.epoch, self.sealed, self.drained, self.reported_sealed].iter().for_each(|epoch| out.put_u64(epoch.0));
+
         put_count(&mut out, self.rounds.len());
         for (id, stored) in &self.rounds {
             put_id(&mut out, id);
@@ -117,6 +118,7 @@ fn read_state(bytes: &mut Bytes) -> Option<GcState> {
     let mut gc_state =
         GcState { epoch: epoch()?, sealed: epoch()?, drained: epoch()?, reported_sealed: peer_sealed, rounds: stored };
     gc_state.reported_sealed = epoch()?;
+
     for _ in 0..count(bytes, 41)? {
         let id = read_id(bytes)?;
         let stage = match bytes.try_get_u8().ok()? {
@@ -125,6 +127,7 @@ fn read_state(bytes: &mut Bytes) -> Option<GcState> {
             2 => GcStage::Dropped,
             _ => return None,
         };
+
         let after = (0..count(bytes, 32)?).map(|_| read_id(bytes)).collect::<Option<_>>()?;
         let mut listed = BTreeMap::new();
         for _ in 0..count(bytes, 8)? {
@@ -137,6 +140,7 @@ fn read_state(bytes: &mut Bytes) -> Option<GcState> {
                 return None;
             }
         }
+
         let ordered = gc_state.rounds.last_key_value().is_none_or(|(last, _)| *last < id);
         gc_state.rounds.insert(id, RoundRecord { stage, listed, after });
         if !ordered {

@@ -40,6 +40,7 @@ pub fn plan(owners: &[GcStatus], layout: u64) -> GcPlan {
             return GcPlan::Forget(id);
         }
     }
+
     let greatest = owners.iter().map(|owner| owner.epoch).max().unwrap_or_default();
     greatest.next_in_layout(layout).map_or(GcPlan::Exhausted, |epoch| GcPlan::Begin { epoch, after })
 }
@@ -128,6 +129,7 @@ impl GcDriver {
                     return;
                 }
             };
+
             self.step = Some(step);
             self.pending_stores = targets.clone();
         }

@@ -53,11 +53,13 @@ impl GcRound {
                 hasher.update(&actor.0.to_be_bytes()).update(&stamp.0.to_be_bytes());
             }
         }
+
         // No key has this length, so it separates the two lists unambiguously.
         hasher.update(&u64::MAX.to_be_bytes());
         for GcRoundId { epoch, nonce, listed } in &after {
             hasher.update(&epoch.0.to_be_bytes()).update(&nonce.to_be_bytes()).update(&listed.0);
         }
+
         let mut hash = [0; 16];
         hash.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         Self { id: GcRoundId { epoch, nonce, listed: Digest(hash) }, listed, after }

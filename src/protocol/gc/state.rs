@@ -236,6 +236,7 @@ impl GcState {
         if self.rounds.contains_key(&id) {
             return Ok(());
         }
+
         if live != Some(id.epoch.layout()) {
             return Err(GcMarkError::OtherLayout(id.epoch.layout()));
         }
@@ -245,11 +246,13 @@ impl GcState {
         if self.rounds.len() >= MAX_GC_ROUNDS || round.candidates().len() > MAX_KEYS_PER_ROUND {
             return Err(GcMarkError::TooMany(self.rounds.len()));
         }
+
         let differs: Vec<Bytes> =
             round.candidates().iter().filter(|listed| !agrees(listed)).map(|listed| listed.stored.clone()).collect();
         if !differs.is_empty() {
             return Err(GcMarkError::Differs(differs));
         }
+
         let listed = round.candidates().iter().map(|listed| (listed.stored.clone(), listed.dots.clone())).collect();
         self.epoch = id.epoch;
         self.rounds.insert(id, RoundRecord { stage: GcStage::Marked, listed, after: round.after().to_vec() });

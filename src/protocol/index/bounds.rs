@@ -43,12 +43,14 @@ impl FieldBounds {
             through: parse("through", &query.through)?,
             begins_with: query.begins_with.clone(),
         };
+
         if bounds.below.is_some() && bounds.through.is_some() {
             return Err(IndexError::TwoUpperBounds);
         }
         if bounds.tags().min() != bounds.tags().max() {
             return Err(IndexError::MixedTypes);
         }
+
         match (&bounds.from, bounds.below.as_ref().or(bounds.through.as_ref())) {
             (Some(lower), Some(upper)) if lower > upper => Err(IndexError::Inverted),
             _ => Ok(bounds),
@@ -68,9 +70,11 @@ impl FieldBounds {
             append(term, &mut bound);
             bound
         };
+
         // A range with one bound stays within that bound's type.
         let mut common = [fixed, self.tags().next().as_slice()].concat();
         encode_text(self.begins_with.as_deref().unwrap_or_default(), &mut common);
+
         let from = self.from.as_ref().map(|from| encode(from, Term::encode_lower_bound));
         let below = self.below.as_ref().map(|below| encode(below, Term::encode_upper_bound));
         let through = self.through.as_ref().and_then(|through| prefix_end(&encode(through, Term::encode_lower_bound)));

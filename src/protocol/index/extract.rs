@@ -64,10 +64,12 @@ impl<'a> Field<'a> {
             }
             json = visit(json, Child(name))??;
         }
+
         // An array directly within an array is not expanded.
         if json.starts_with('[') && !path.is_empty() {
             return Some(Self::InArray(json, &[]));
         }
+
         let term = Term::parse(json)?.into_owned();
         let mut bytes = Vec::with_capacity(32);
         term.encode(&mut bytes);
@@ -103,6 +105,7 @@ impl Rows {
     ) -> Vec<Row> {
         let mut rows = Self { version, ..Self::default() };
         let has_fields = json_of(value, content_type).and_then(|json| rows.add_value(json, paths)).is_some();
+
         skipped.values += u64::from(!has_fields || rows.found.is_empty() && rows.skipped_elements > 0);
         skipped.truncated += u64::from(rows.is_truncated);
         skipped.elements += rows.skipped_elements;
@@ -124,6 +127,7 @@ impl Rows {
         if fields.iter().filter_map(Field::array).any(|other| !std::ptr::eq(other, array)) {
             return None;
         }
+
         let add_element = |position, element| {
             let is_beyond_limit = position >= MAX_ELEMENTS || self.found.len() >= MAX_ELEMENTS;
             self.is_truncated |= is_beyond_limit;

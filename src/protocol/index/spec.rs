@@ -75,6 +75,7 @@ impl IndexSpec {
         if !(1..=MAX_FIELDS).contains(&self.fields.len()) {
             return Err(IndexError::FieldCount(self.fields.len()));
         }
+
         for (at, field) in self.fields.iter().enumerate() {
             let has_valid_escapes = field.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
             if field.len() > MAX_POINTER_BYTES || field.matches('/').count() > MAX_POINTER_LEVELS {

@@ -20,6 +20,7 @@ pub fn choose<T: Clone + PartialEq>(
         let at = random_below(pool.len());
         chosen.push(pool.swap_remove(at).clone());
     }
+
     let mut add = |from: &[T], random_below: &mut dyn FnMut(usize) -> usize| {
         let one = &from[random_below(from.len())];
         if !chosen.contains(one) {

@@ -144,6 +144,7 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         let at = random % missing.len() as u64;
         missing.rotate_left(usize::try_from(at).unwrap_or(0));
     }
+
     let mut nodes: Vec<NodeDelta> = Vec::new();
     let mut open: Vec<(usize, &[Entry])> = Vec::new();
     for lack in &missing {
@@ -154,6 +155,7 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         if weight > left {
             continue;
         }
+
         left -= weight;
         let mut delta =
             NodeDelta { node: lack.node, life: lack.state.process_run(), base: lack.base, age: lack.age, entries };
@@ -163,6 +165,7 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         }
         nodes.push(delta);
     }
+
     while !open.is_empty() {
         open.retain_mut(|(node, rest)| {
             let Some((next, later)) = rest.split_first().filter(|(next, _)| next.wire_size() <= left) else {

@@ -126,6 +126,7 @@ impl FailureDetector {
         self.detect_local_stall(now);
         // Heartbeats queued during a local stall arrive in a burst, so do not sample them.
         let sample_after = self.resumed.map(|resumed| resumed + self.rules.longest);
+
         let Some(watched) = self.peers.get_mut(&peer) else { return false };
         let before = watched.liveness;
         if before == Liveness::Up && sample_after.is_none_or(|from| watched.last >= from) {
@@ -135,6 +136,7 @@ impl FailureDetector {
             }
             watched.intervals.push_back(interval.as_secs_f64());
         }
+
         watched.last = watched.last.max(now);
         watched.liveness = Liveness::Up;
         before != Liveness::Up

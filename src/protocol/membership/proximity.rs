@@ -96,6 +96,7 @@ impl RoundTrips {
             link.recent.pop_front();
         }
         link.recent.push_back(round_trip);
+
         let shortest = link.recent.iter().copied().min().unwrap_or(round_trip);
         let is_unchanged = link.recent.len() > 1
             && link.neighbourhood == neighbourhood

@@ -128,6 +128,7 @@ impl GossipState {
             None if self.entries.len() >= ENTRIES_MAX => return Err(SetValueError::TooMany),
             None => {}
         }
+
         self.version += 1;
         self.entries.push(Entry { name, value, version: self.version });
         Ok(true)
@@ -151,6 +152,7 @@ impl GossipState {
         if !ascends || !small {
             return false;
         }
+
         let stored = self.version;
         for change in changes.iter().filter(|change| change.version > stored) {
             self.entries.retain(|entry| entry.name != change.name);

@@ -213,6 +213,7 @@ impl GossipView {
     pub fn answer_digest(&self, digest: &Digest, random: u64, now: Mono) -> (Push, Vec<GossipEvent>) {
         let mut theirs: Vec<DigestEntry> = digest.known.iter().take(KNOWN_MAX).copied().collect();
         theirs.sort_unstable();
+
         let mut missing = Vec::new();
         let mut wants = Vec::new();
         let mut events = Vec::new();
@@ -224,10 +225,12 @@ impl GossipView {
                         .filter(|_| digest.scope.has(*node)),
                 );
             }
+
             let entry = mine.next_if(|(node, _)| **node == known.node).map(|(_, entry)| entry);
             if known.node == self.me {
                 events.extend(self.check_for_own_rollback(known.life, known.version));
             }
+
             let position =
                 entry.map_or(DigestEntry::unknown(known.node), |entry| DigestEntry::of(known.node, &entry.state));
             if let Some(entry) = entry.filter(|_| position.position() > known.position()) {
@@ -236,11 +239,13 @@ impl GossipView {
                 wants.push(position);
             }
         }
+
         for (node, entry) in mine {
             missing.extend(
                 self.missing_state(*node, entry, DigestEntry::unknown(*node), now).filter(|_| digest.scope.has(*node)),
             );
         }
+
         let delta = pack_delta(missing, self.removed_for(digest.removed, random), random);
         (Push { delta, wants, removed: self.removed_hash }, events)
     }
@@ -276,6 +281,7 @@ impl GossipView {
             events.extend(self.check_for_own_rollback(run, version));
             return;
         }
+
         if run.generation >= GENERATION_MAX {
             events.push(GossipEvent::Malformed(node));
             return;
@@ -284,12 +290,14 @@ impl GossipView {
         if self.is_removed(node) || self.is_expired(node, delta.age) || full {
             return;
         }
+
         if let Some((before, _)) = known
             && before.generation == run.generation
             && before.boot != run.boot
         {
             events.push(GossipEvent::Twins { node, lives: [before, run] });
         }
+
         // Ignore a delta that would leave a gap. A later exchange resends from the local version.
         let state = match known {
             Some((before, version)) if before == run => (delta.base <= version).then(|| self.get(node).cloned()),
@@ -297,6 +305,7 @@ impl GossipView {
             _ => (delta.base == 0).then(|| Some(GossipState::new(run))),
         };
         let Some(mut state) = state.flatten() else { return };
+
         if !state.apply_changes(&delta.entries) {
             events.push(GossipEvent::Malformed(node));
         } else if known != Some((run, state.version())) {
@@ -311,10 +320,12 @@ impl GossipView {
         if heard.generation >= GENERATION_MAX {
             return vec![GossipEvent::Malformed(self.me)];
         }
+
         let is_duplicate = heard.generation == mine.generation && heard.boot != mine.boot;
         if is_duplicate {
             events.push(GossipEvent::Twins { node: self.me, lives: [mine, heard] });
         }
+
         let own_version = self.get(self.me).map_or(0, GossipState::version);
         if is_duplicate || (heard, version) > (mine, own_version) {
             let raise_to = next_generation(mine.generation, Some(heard.generation));

@@ -26,6 +26,7 @@ pub fn answer_roots(roots: &Roots, first: u32, mut root_of: impl FnMut(Partition
     if first > roots.terms.first {
         return RootsReply::Later(first);
     }
+
     let salt = roots.terms.salt();
     let mut differ = Vec::new();
     let mut cannot = Vec::new();
@@ -116,6 +117,7 @@ impl<'a> MerkleResponder<'a> {
                     Keys::TooMany => return None,
                     Keys::OverBudget => return Some(MerkleAnswer::NoRoom),
                 };
+
                 let (marks, mut names) = compare(prints, local);
                 let mut size = 0;
                 let fitting = names.iter().take_while(|name| {
@@ -127,6 +129,7 @@ impl<'a> MerkleResponder<'a> {
                     return Some(MerkleAnswer::Split);
                 }
                 names.truncate(max);
+
                 let answer = MerkleAnswer::Keys { marks, names };
                 match self.bytes_left.checked_sub(answer.size()) {
                     None => Some(MerkleAnswer::NoRoom),
@@ -150,6 +153,7 @@ fn is_well_formed(request: &MerkleRequest) -> bool {
             MerkleQuery::Keys { node, prints } => !node.is_above_leaves() && prints.len() <= KEYS_MAX,
         }
     });
+
     plain
         && count <= NODES_MAX
         && request.terms.is_within_limits()
@@ -169,6 +173,7 @@ fn compare(requested: &[KeyFingerprint], local: &[ScannedKey]) -> (Vec<KeyCompar
     for listed in local {
         by_key.entry(listed.fingerprint.key).or_default().1.push(listed);
     }
+
     let mut marks = vec![KeyComparison::Same; requested.len()];
     let mut names = Vec::new();
     for (mut remote, mut local) in by_key.into_values() {
@@ -177,6 +182,7 @@ fn compare(requested: &[KeyFingerprint], local: &[ScannedKey]) -> (Vec<KeyCompar
         if left_out {
             continue;
         }
+
         remote.retain(|index| match local.iter().position(|listed| listed.fingerprint == requested[*index]) {
             None => true,
             Some(same) => {
@@ -184,6 +190,7 @@ fn compare(requested: &[KeyFingerprint], local: &[ScannedKey]) -> (Vec<KeyCompar
                 false
             }
         });
+
         let mark = if local.is_empty() { KeyComparison::Lacking } else { KeyComparison::Differs };
         remote.iter().for_each(|index| marks[*index] = mark);
         if (remote.len(), local.len()) != (1, 1) {

@@ -144,9 +144,11 @@ impl Walk {
         if first > self.params.first {
             self.abort();
         }
+
         let from = self.open.len().saturating_sub(NODES_MAX);
         self.taken = self.open.split_off(from);
         self.taken.sort_unstable();
+
         let mut wanted: Vec<MerkleReadPlan> = Vec::new();
         for PendingNode { partition, node, split } in &self.taken {
             if wanted.last().is_none_or(|last| last.partition != *partition) {
@@ -175,12 +177,14 @@ impl Walk {
                 self.unfinished.insert(open.partition);
                 continue;
             };
+
             let first = request.parts.last().is_none_or(|(partition, _)| *partition != open.partition);
             let Some(left) = capacity.checked_sub(question.size(self.params.width)) else {
                 self.open.push(open);
                 continue;
             };
             capacity = left;
+
             match request.parts.last_mut() {
                 Some((_, questions)) if !first => questions.push(question),
                 _ => request.parts.push((open.partition, vec![question])),
@@ -207,6 +211,7 @@ impl Walk {
             node.children()?;
             surveyed.children
         };
+
         Some((MerkleQuery::Children { node, sums: sums.map(|sum| self.salt.sum(sum)) }, None))
     }
 
@@ -224,6 +229,7 @@ impl Walk {
             }
             MerkleReply::Malformed => Err(InvalidMerkleReply("the peer rejected the request as malformed")),
         };
+
         if found.is_err() {
             self.unfinished.extend(partitions);
             self.abort();
@@ -258,6 +264,7 @@ impl Walk {
         if parts.len() != by_partition.len() {
             return Err(InvalidMerkleReply("wrong number of partitions"));
         }
+
         let fits = parts
             .iter()
             .zip(&by_partition)
@@ -270,6 +277,7 @@ impl Walk {
         {
             return Err(InvalidMerkleReply("the peer deferred every query"));
         }
+
         let mut found = Vec::new();
         let mut again = Vec::new();
         let mut queries = std::mem::take(&mut self.sent).into_iter();
@@ -283,6 +291,7 @@ impl Walk {
                 self.process_answer(query, answer, &mut found, &mut again)?;
             }
         }
+
         // Push deferred queries last, so that they are retried first.
         self.open.append(&mut again);
         Ok(found)
@@ -322,6 +331,7 @@ impl Walk {
                     let exchange = if keys.contains(&stored) { Exchange::Both } else { Exchange::Fetch };
                     differ.insert(stored, exchange);
                 }
+
                 let partition = open.partition;
                 found.extend(differ.into_iter().map(|(stored, exchange)| Difference { partition, stored, exchange }));
             }

@@ -84,12 +84,14 @@ impl ConcurrencyLimit {
             self.rate_samples = RATE_WINDOW.min(self.rate_samples + 1.0);
             self.rate += (rate - self.rate) / self.rate_samples;
         }
+
         self.idle_samples = if seen.waiting > 0 { 0 } else { self.idle_samples + 1 };
         if self.idle_samples >= RECOVERY_SAMPLES {
             self.limit = self.limit.max(Self::FIRST);
             self.slow_samples = 0;
             self.overloaded = false;
         }
+
         // A sample without completions has no latency signal.
         let Some(quickest) = seen.quickest else { return };
         let long = QUEUEING_DELAY.max(seen.usual / 4);
@@ -100,12 +102,14 @@ impl ConcurrencyLimit {
             }
             return;
         }
+
         self.slow_samples += 1;
         if self.slow_samples >= OVERLOAD_SAMPLES && !self.overloaded {
             // Restart the average: earlier throughput reflected demand, not capacity.
             self.overloaded = true;
             self.rate_samples = 0.0;
         }
+
         if self.slow_samples >= REBASELINE_SAMPLES {
             self.limit = Self::LEAST;
         } else if self.overloaded {

@@ -36,6 +36,7 @@ impl LatencyWindow {
             self.samples[self.next] = micros;
         }
         self.next = (self.next + 1) % WINDOW_SIZE;
+
         self.since += 1;
         if self.since >= RECOMPUTE_EVERY && self.samples.len() >= MIN_SAMPLES {
             self.since = 0;

@@ -87,6 +87,7 @@ impl Acceptor {
         if let Some(decided) = self.decided.clone() {
             return AcceptorStep::Answer(self, Reply::Decided(decided));
         }
+
         let ballot = request.ballot();
         if let Some(highest) = self.record.promised.filter(|promised| *promised > ballot) {
             return AcceptorStep::Answer(self, Reply::Refused { ballot, highest });
@@ -114,12 +115,14 @@ impl Acceptor {
             // A correct proposer never sends two values under one ballot. Keep the first.
             return AcceptorStep::Answer(self, Reply::Refused { ballot, highest: ballot });
         }
+
         let repeated = before.is_some();
         let attestation = self.record.attestation.get_or_insert_with(attest).clone();
         let reply = Reply::Accepted { ballot, value: value.hash(), attestation };
         if repeated {
             return AcceptorStep::Answer(self, reply);
         }
+
         self.record.promised = Some(ballot);
         self.record.accepted = Some(Accepted { ballot, value: value.clone() });
         AcceptorStep::Flush(Unflushed { acceptor: self, reply })

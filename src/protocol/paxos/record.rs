@@ -46,6 +46,7 @@ impl Record {
                 | flag(self.accepted.is_some(), ACCEPTED)
                 | flag(self.attestation.is_some(), ATTESTED),
         );
+
         self.promised.iter().for_each(|ballot| put_ballot(&mut out, ballot));
         if let Some(accepted) = &self.accepted {
             put_ballot(&mut out, &accepted.ballot);
@@ -73,6 +74,7 @@ fn read(bytes: &mut &[u8]) -> Option<Record> {
     if flags & !(PROMISED | ACCEPTED | ATTESTED) != 0 {
         return None;
     }
+
     if flags & PROMISED != 0 {
         record.promised = Some(ballot(bytes)?);
     }
@@ -82,6 +84,7 @@ fn read(bytes: &mut &[u8]) -> Option<Record> {
     if flags & ATTESTED != 0 {
         record.attestation = Some(read_length_prefixed(bytes)?);
     }
+
     let accepted = record.accepted.as_ref().map(|accepted| accepted.ballot);
     // An accept implies a promise and an attestation. A recovered acceptor has an attestation without an accept.
     let attested = accepted.is_none() || record.attestation.is_some();

@@ -41,9 +41,11 @@ impl<'a> SimpleQuorum<'a> {
         let answered = number(*need);
         let needed = number(*need);
         let counted = Counted { answered, needed, n: number(members.len()), layout: *layout, sloppy: 0 };
+
         let ReplicaReply::Record(object, digest) = local else {
             return (QuorumRead { object: None, counted, divergent: false }, None);
         };
+
         let siblings = object.siblings().len();
         let object = resolved(Arc::new(object), rules);
         let digest = Some(digest).filter(|_| object.siblings().len() == siblings);

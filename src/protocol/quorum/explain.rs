@@ -220,6 +220,7 @@ impl Recorder {
         let names = |wanted: fn(&Row) -> bool| {
             self.rows.iter().filter(|row| wanted(row)).map(|row| describe(row.id).node).collect()
         };
+
         let replica = |row: &Row| {
             let ReplicaDescription { node, zone, role } = describe(row.id);
             ExplainedReplica {
@@ -235,6 +236,7 @@ impl Recorder {
                 counted: row.counted,
             }
         };
+
         Explain {
             replicas: self.rows.iter().map(replica).collect(),
             decided_us: self.decided.map(since),

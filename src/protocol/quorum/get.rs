@@ -211,10 +211,12 @@ impl GetCore {
                 members.push(Member { id, state: QueryState::NotSent, sent: None, repairs: 0 });
             }
         }
+
         let mut recorder = recorder.map(Box::new);
         if let Some(recorder) = &mut recorder {
             recorder.expect(members.iter().map(|member| member.id));
         }
+
         Self {
             tally: Tally::new(votes),
             hold,
@@ -250,6 +252,7 @@ impl GetCore {
         else {
             return actions;
         };
+
         let digest = if let ReplicaReply::Record(_, digest) = reply { Some(digest) } else { None };
         let (vote, result) = match reply {
             ReplicaReply::Same => match self.base.as_ref().filter(|_| conditional) {
@@ -264,9 +267,11 @@ impl GetCore {
             }
             ReplicaReply::NoVote(reason) => (Err(reason), reason.into()),
         };
+
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, result, vote.as_ref().ok().and_then(Option::as_deref));
         }
+
         match vote {
             Ok(stored) => self.record_response(index, stored, digest),
             Err(why) => {
@@ -274,6 +279,7 @@ impl GetCore {
                 self.tally.failed(from);
             }
         }
+
         self.step(now, &mut actions);
         actions
     }
@@ -420,9 +426,11 @@ impl GetCore {
                 QuorumVerdict::Met => self.query_all_owners(now, actions),
             }
         }
+
         if matches!(self.phase, Phase::Repairing { .. }) {
             self.advance_blocking_repair(now, actions);
         }
+
         if self.is_decided() {
             self.repair_in_background(actions);
         }
@@ -445,6 +453,7 @@ impl GetCore {
         if hedged {
             pending.clear();
         }
+
         for index in 0..self.members.len() {
             let member = &self.members[index];
             if matches!(member.state, QueryState::NotSent)
@@ -454,6 +463,7 @@ impl GetCore {
                 self.query(index, now, hedged, actions);
             }
         }
+
         if self.repair == Repair::Sync && self.hold != *self.tally.requirement() {
             self.query_for_other_layouts(now, hedged, pending, actions);
         }
@@ -471,6 +481,7 @@ impl GetCore {
         let mut hold = Tally::new(self.hold.clone());
         let voted = self.members.iter().filter(|member| matches!(member.state, QueryState::Responded(_)));
         voted.for_each(|member| hold.record_success(member.id));
+
         for index in 0..self.members.len() {
             let member = &self.members[index];
             let votes =
@@ -495,6 +506,7 @@ impl GetCore {
     fn query_all_owners(&mut self, now: Mono, actions: &mut Vec<GetAction>) {
         let Some(ReadFloor { owners, .. }) = &self.floor else { return };
         let places: Vec<usize> = owners.iter().filter_map(|owner| self.position(*owner)).collect();
+
         for &index in &places {
             if matches!(self.members[index].state, QueryState::NotSent) {
                 self.widened = true;
@@ -504,6 +516,7 @@ impl GetCore {
         if let (true, Some(recorder)) = (self.widened, &mut self.recorder) {
             recorder.widened();
         }
+
         if !places.iter().any(|index| matches!(self.members[*index].state, QueryState::Sent { .. })) {
             self.fail(now, GetFailure::SessionUnmet, actions);
         }
@@ -514,6 +527,7 @@ impl GetCore {
         let result = self.merged.clone();
         let differs = |member: &Member| matches!(&member.state, QueryState::Responded(stored) if stored != &result);
         let divergent = self.members.iter().any(differs);
+
         match result {
             // All responses agree and no other layout needs the result, so there is nothing to repair.
             Some(_) if !divergent && self.hold == *self.tally.requirement() => {
@@ -534,6 +548,7 @@ impl GetCore {
         self.members.iter().filter(|m| m.holds(result, &self.rules)).for_each(|m| hold.record_success(m.id));
         let result = result.clone();
         let divergent = *divergent;
+
         match hold.verdict() {
             QuorumVerdict::Met => self.answer(now, Some(result), divergent, actions),
             QuorumVerdict::Hopeless => self.fail(now, GetFailure::NotMended, actions),
@@ -542,12 +557,14 @@ impl GetCore {
                 // A pending read may show that the replica already has the result.
                 let awaited = |m: &&Member| m.repairs > 0 || matches!(m.state, QueryState::Sent { .. });
                 let mut pending: Vec<_> = self.members.iter().filter(awaited).map(|m| m.id).collect();
+
                 for index in 0..self.members.len() {
                     if self.members[index].is_stale(&result, &self.rules) {
                         pending.push(self.members[index].id);
                         self.send_repair(index, &result, true, actions);
                     }
                 }
+
                 // Try replicas that were not queried before those that failed.
                 let last_resort = |member: &Member| matches!(member.state, QueryState::Failed { .. });
                 for last in [false, true] {

@@ -154,9 +154,11 @@ impl FromStr for Level {
         {
             return Ok(named);
         }
+
         if text == "0" {
             return Err(LevelError::Zero);
         }
+
         let plain = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
         match text.parse() {
             Ok(count) if plain => Ok(Self::Count(count)),

@@ -19,6 +19,7 @@ impl Need {
             _ => 0,
         };
         let each: Vec<_> = replicas.iter().enumerate().map(in_region).collect();
+
         let total = match level {
             Level::Quorum => all / 2 + 1,
             Level::All => all,

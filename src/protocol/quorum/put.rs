@@ -155,6 +155,7 @@ impl PutCore {
         if self.decided || self.fallbacks.is_empty() {
             return Vec::new();
         }
+
         let is_missing = |owner: &StoreId| !self.tally.is_fully_acked(*owner) && !self.has_fallback(*owner);
         let owners: Vec<StoreId> = owners.iter().copied().filter(is_missing).collect();
         let assignments = self.fallbacks.take_for_all(self.tally.requirement(), &owners);
@@ -175,6 +176,7 @@ impl PutCore {
         if let Some(recorder) = &mut self.recorder {
             recorder.sent(now, fallback, false);
         }
+
         PutAction::Hint { to: fallback, owner, layouts: self.tally.requirement().layouts_of(owner) }
     }
 
@@ -184,11 +186,13 @@ impl PutCore {
         assignment.state = AckState::Acked;
         let owner = assignment.owner;
         self.tally.acknowledged(owner, layouts, flushed);
+
         if let Some(recorder) = &mut self.recorder {
             let result = if flushed { ReplicaResult::Flushed } else { ReplicaResult::Acked };
             recorder.answered(now, from, result, None);
             recorder.hinted(owner);
         }
+
         self.decide(now, None)
     }
 
@@ -204,13 +208,16 @@ impl PutCore {
             self.tally.failed(owner);
             return self.decide(now, None);
         }
+
         assignment.state = AckState::Failed(reason);
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, reason.into(), None);
         }
+
         if let Some(next) = self.assign_fallbacks(now, &[owner]).pop() {
             return Some(next);
         }
+
         let failed = self.owners.iter().any(|(id, copy)| *id == owner && matches!(copy, AckState::Failed(_)));
         if failed && !self.has_fallback(owner) {
             self.tally.failed(owner);
@@ -223,6 +230,7 @@ impl PutCore {
         if let Some(recorder) = &mut self.recorder {
             self.owners.iter().for_each(|(id, _)| recorder.sent(now, *id, false));
         }
+
         let others = self.owners.iter().filter(|(id, _)| Some(*id) != self.own);
         others.map(|&(to, _)| PutAction::Send { to, layouts: self.tally.requirement().layouts_of(to) }).collect()
     }
@@ -232,10 +240,12 @@ impl PutCore {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         *copy = AckState::Acked;
         self.tally.acknowledged(from, layouts, flushed);
+
         if let Some(recorder) = &mut self.recorder {
             let result = if flushed { ReplicaResult::Flushed } else { ReplicaResult::Acked };
             recorder.answered(now, from, result, None);
         }
+
         self.decide(now, None)
     }
 
@@ -249,13 +259,16 @@ impl PutCore {
             self.tally.failed(from);
             return self.decide(now, None);
         }
+
         *copy = AckState::Failed(reason);
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, reason.into(), None);
         }
+
         if let Some(instead) = self.assign_fallbacks(now, &[from]).pop() {
             return Some(instead);
         }
+
         if !self.has_fallback(from) {
             self.tally.failed(from);
         }
@@ -270,6 +283,7 @@ impl PutCore {
         let Some((_, state @ AckState::Failed(_))) = self.owners.iter_mut().find(|(id, _)| *id == owner) else {
             return false;
         };
+
         *state = AckState::Sent;
         self.tally.forget_failure(owner);
         if let Some(recorder) = &mut self.recorder {
@@ -294,10 +308,12 @@ impl PutCore {
         if self.decided {
             return Vec::new();
         }
+
         self.tally = self.tally.with_requirement(requirement);
         self.assignments.retain(|assignment| fallbacks.stores().any(|store| store == assignment.fallback));
         let queried = &self.used_fallbacks;
         self.fallbacks = fallbacks.only(|store| !queried.contains(&store));
+
         for owner in owners.into_iter().chain(self.tally.requirement().members().to_vec()) {
             if self.owners.iter().all(|(id, _)| *id != owner) {
                 self.owners.push((owner, AckState::Sent));
@@ -306,9 +322,11 @@ impl PutCore {
                 }
             }
         }
+
         if let Some(action) = self.decide(now, None) {
             return vec![action];
         }
+
         let mut actions = Vec::new();
         for assignment in &mut self.assignments {
             let layouts = self.tally.requirement().layouts_of(assignment.owner);
@@ -348,6 +366,7 @@ impl PutCore {
         if verdict == QuorumVerdict::Open && failure.is_none() {
             return None;
         }
+
         let instead = |assignment: &&FallbackAssignment| {
             assignment.state == AckState::Acked && !self.owners.contains(&(assignment.owner, AckState::Acked))
         };
@@ -358,6 +377,7 @@ impl PutCore {
             QuorumVerdict::Met => PutAction::Answer(counted),
             _ => PutAction::Fail { why: failure.unwrap_or(PutFailure::TooFewAcks), counted },
         };
+
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {
             let owners = &self.owners;

@@ -129,6 +129,7 @@ impl Requirement {
         if members.is_empty() {
             return self;
         }
+
         let group = Group { layout: self.layout(), region: None, need: members.len(), members };
         Self::new([group].into_iter().chain(self.groups.iter().cloned()).collect())
     }
@@ -146,6 +147,7 @@ impl Requirement {
         if self.groups.iter().all(|group| live(group) >= group.need) {
             return Ok(());
         }
+
         let convert = |group: &Group| GroupUp {
             layout: group.layout,
             region: group.region.clone(),
@@ -215,15 +217,18 @@ pub fn requirement(level: Level, live: &[OwnersIn], local_region: &str) -> Resul
     if newest == 0 {
         return Err(LevelError::NoOwners);
     }
+
     match level.number() {
         Some(0) => return Err(LevelError::Zero),
         Some(asked) if asked > newest => return Err(LevelError::TooMany { asked, n: newest }),
         _ => {}
     }
+
     let mut groups = Vec::with_capacity(layouts.len());
     for (age, owners) in layouts.into_iter().enumerate() {
         let before = groups.len();
         add_groups(&mut groups, level, owners, local_region);
+
         let over_all = match level {
             Level::LocalOne => Level::One,
             Level::LocalQuorum => Level::Quorum,
@@ -255,6 +260,7 @@ fn add_groups(groups: &mut Vec<Group>, level: Level, owners: &OwnersIn, local_re
         }
         return;
     }
+
     let mut members = Vec::with_capacity(owners.n());
     owners.regions.iter().for_each(|region| members.extend_from_slice(region.replicas()));
     let members = distinct(&members);

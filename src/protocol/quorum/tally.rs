@@ -84,6 +84,7 @@ impl Tally {
             let vote = votes.find(|(id, _)| **id == member).map(|(_, vote)| *vote);
             vote.filter(|vote| *vote >= Vote::Yes).unwrap_or(Vote::Waiting)
         };
+
         let groups = carried.requirement.groups().iter();
         carried.votes = groups.flat_map(|group| group.members.iter().map(|id| prior_vote(group.layout, *id))).collect();
         carried
@@ -201,6 +202,7 @@ impl Tally {
         let Some(layout) = self.layouts().find(short).or_else(|| self.layouts().next()) else {
             return Counted::default();
         };
+
         let mut answered = 0;
         let mut needed = 0;
         let mut n = 0;
@@ -209,6 +211,7 @@ impl Tally {
             needed += group.need;
             n += group.members.len();
         }
+
         let figure = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         Counted { answered: figure(answered), needed: figure(needed), n: figure(n), layout, sloppy: 0 }
     }

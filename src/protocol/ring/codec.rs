@@ -58,6 +58,7 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
         Some(_) => ENCODING_WITH_TRAILER,
         None => encoding_of(&spec.buckets),
     });
+
     out.put_u64(spec.version);
     out.put_slice(&spec.parent.0);
     out.put_u8(u8::from(spec.cluster.is_some()));
@@ -65,6 +66,7 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
     put_text(&mut out, &spec.cluster_name);
     out.put_u32(spec.q);
     out.put_u8(spec.replicas_max);
+
     put_count(&mut out, spec.members.len());
     for member in &spec.members {
         out.put_slice(member.node.as_bytes());
@@ -74,12 +76,14 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
             put_text(&mut out, text);
         }
     }
+
     put_count(&mut out, spec.regions.len());
     for table in &spec.regions {
         put_text(&mut out, &table.region);
         out.put_u8(table.width);
         table.owners.iter().for_each(|owner| out.put_u16(owner.0));
     }
+
     put_settings(&mut out, &spec.default_bucket);
     put_count(&mut out, spec.buckets.len());
     for (bucket, settings) in &spec.buckets {
@@ -193,6 +197,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
     if !(PLAIN_ENCODING..=ENCODING_WITH_LOSS_SCOPE).contains(&format) {
         return Err(LayoutError::Format(format));
     }
+
     let version = from.u64()?;
     let parent = LayoutHash(from.array()?);
     let cluster = match from.u8()? {
@@ -203,6 +208,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
     let cluster_name = from.text("cluster name")?;
     let q = Grid::new(from.u32()?)?.q();
     let replicas_max = from.u8()?;
+
     let members = (0..from.count(MEMBERS_MAX, "members")?).map(|_| from.member()).collect::<Result<_, _>>()?;
     let mut regions = Vec::new();
     for _ in 0..from.count(MEMBERS_MAX, "regions")? {
@@ -212,6 +218,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let owners = raw.chunks(2).map(|pair| MemberIndex(u16::from(pair[0]) << 8 | u16::from(pair[1]))).collect();
         regions.push(RegionOwners { region, width, owners });
     }
+
     let default_bucket = from.settings()?;
     let mut buckets = BTreeMap::<Bucket, BucketSettings>::new();
     for _ in 0..from.u32()? {
@@ -222,6 +229,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
+
     let trailer = if format >= ENCODING_WITH_TRAILER { Some(from.trailer(format, q)?) } else { None };
     if trailer.is_none() && format != encoding_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
@@ -229,6 +237,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
     if !from.0.is_empty() {
         return Err(LayoutError::Trailing(from.0.len()));
     }
+
     let spec = LayoutSpec {
         version,
         parent,
@@ -302,6 +311,7 @@ impl<'a> Reader<'a> {
             let detail = format!("the cluster needs release {lowest_release} or later; upgrade this node");
             return Err(LayoutError::Unsound(detail));
         }
+
         let mut non_voters = Vec::new();
         for _ in 0..self.count(MEMBERS_MAX, "non-voters")? {
             non_voters.push(StoreId::from_bits(u128::from_be_bytes(self.array()?)));
@@ -309,9 +319,11 @@ impl<'a> Reader<'a> {
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));
         }
+
         let fleet = if format >= ENCODING_OF_FLEET { Some(self.fleet()?) } else { None };
         let loss_scope = if format == ENCODING_WITH_LOSS_SCOPE { Some(self.loss_scope(q)?) } else { None };
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
+
         let trailer =
             Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes };
         let is_canonical = trailer.release_for_indexes() <= Some(lowest_release);
@@ -330,6 +342,7 @@ impl<'a> Reader<'a> {
             Bucket::new(&self.text("index's bucket")?).map_err(|_| LayoutError::Unreadable("index's bucket"))?;
         let name = self.text("index's name")?;
         let id = IndexId(self.u64()?);
+
         let (version, scope) = match self.u8()? {
             0 => (IndexVersion::V1, IndexScope::Bucket),
             1 => (IndexVersion::V1, IndexScope::Group),
@@ -337,6 +350,7 @@ impl<'a> Reader<'a> {
             3 => (IndexVersion::V2, IndexScope::Group),
             _ => return Err(LayoutError::Unreadable("index's scope")),
         };
+
         let fields = (0..self.u8()?).map(|_| self.text("index's field")).collect::<Result<_, _>>()?;
         let spec = IndexSpec { fields, scope };
         check_name(&name).and_then(|()| spec.check()).map_err(|error| LayoutError::Unsound(error.to_string()))?;
@@ -356,6 +370,7 @@ impl<'a> Reader<'a> {
         let bitmap_len = q.div_ceil(8) as usize;
         let since = self.u32()?;
         let default = Partitions(self.take(bitmap_len)?.to_vec());
+
         let mut buckets = BTreeMap::new();
         for _ in 0..self.u32()? {
             let bucket = Bucket::new(&self.text("closed bucket")?).ok();
@@ -376,6 +391,7 @@ impl<'a> Reader<'a> {
         for _ in 0..self.u8()? {
             n_in_region.push((self.text("bucket's region")?, self.u8()?));
         }
+
         let mode = match self.u8()? {
             0 => Mode::Siblings,
             1 => Mode::Lww,

@@ -234,8 +234,10 @@ impl Layout {
         {
             trailer.lowest_release = trailer.lowest_release.max(needed);
         }
+
         let grid = Grid::new(spec.q)?;
         validate_spec(&spec, trailer.as_ref().map_or(&BTreeSet::new(), |trailer| &trailer.non_voters))?;
+
         let hash = LayoutHash(*blake3::hash(&codec::encode(&spec, trailer.as_ref())).as_bytes());
         let mut by_store: Vec<_> =
             spec.members.iter().zip(0..).map(|(member, index)| (member.store, MemberIndex(index))).collect();
@@ -438,11 +440,13 @@ fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<()
     let limits = 1..=REPLICAS_LIMIT;
     rule(limits.contains(&usize::from(spec.replicas_max)), &|| format!("replicas_max must be 1 to {REPLICAS_LIMIT}"))?;
     rule(fits_text_limit(&spec.cluster_name), &|| "the cluster's name is too long".into())?;
+
     let members = &spec.members;
     rule((1..=MEMBERS_MAX).contains(&members.len()), &|| {
         format!("there must be 1 to {MEMBERS_MAX} members, not {}", members.len())
     })?;
     rule(members.is_sorted_by(|a, b| a.node < b.node), &|| "members must be unique and sorted by node id".into())?;
+
     let mut stores = BTreeSet::new();
     let mut names = BTreeSet::new();
     let mut addresses = BTreeSet::new();
@@ -460,6 +464,7 @@ fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<()
         })?;
     }
     rule(non_voters.is_subset(&stores), &|| "a non-voter is not a member".into())?;
+
     // A region whose join was aborted has no owners.
     let has_table = |member: &Member| spec.regions.iter().any(|table| table.region == member.region);
     let is_placed = |member: &Member| !non_voters.contains(&member.store) || has_table(member);
@@ -473,6 +478,7 @@ fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<()
     for table in &spec.regions {
         check_owners(spec, table)?;
     }
+
     check_settings(&spec.default_bucket)?;
     rule(spec.default_bucket.id == 0, &|| "the default bucket's id must be 0".into())?;
     let mut ids = BTreeSet::from([0]);
@@ -489,6 +495,7 @@ fn check_owners(spec: &LayoutSpec, table: &RegionOwners) -> Result<(), LayoutErr
     if width == 0 || table.width > spec.replicas_max || table.owners.len() != width * spec.q as usize {
         return unsound("owner lists have the wrong length".into());
     }
+
     for (partition, owners) in table.owners.chunks(width).enumerate() {
         for (index, owner) in owners.iter().enumerate() {
             let Some(member) = spec.members.get(owner.get()).filter(|member| member.region == table.region) else {

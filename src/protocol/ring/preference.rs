@@ -51,6 +51,7 @@ impl Layout {
         if order.len() >= wanted {
             return order;
         }
+
         let mut others: Vec<_> = (0..)
             .map(MemberIndex)
             .zip(self.members())
@@ -58,10 +59,12 @@ impl Layout {
             .map(|(index, member)| (rendezvous_hash(partition, member.store.bits()), index))
             .collect();
         others.sort_unstable();
+
         // Per zone: the number of fallbacks and of listed owners.
         let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         listed.iter().for_each(|index| zones.entry(&self.member(*index).zone).or_default().1 += 1);
         order.iter().for_each(|index| zones.entry(&self.member(*index).zone).or_default().0 += 1);
+
         while order.len() < wanted && !others.is_empty() {
             let used = |index: MemberIndex| zones.get(&*self.member(index).zone).copied().unwrap_or_default();
             // Ties go to the first in rendezvous order.

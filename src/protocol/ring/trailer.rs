@@ -108,6 +108,7 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     let admits = next.members().iter().any(|member| newest.member_by_store(member.store).is_none());
     let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
     let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
+
     let non_voters = newest.non_voters_among(next.spec()).collect();
     let trailer = Trailer {
         lowest_release,

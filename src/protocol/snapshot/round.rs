@@ -78,12 +78,14 @@ impl SnapshotParticipant {
             self.0 = Some(ActiveRound { round, opening, step, step_result: None });
             return SnapshotStepStatus::Begin;
         };
+
         if at.round != round {
             return if step == SnapshotStep::Open { SnapshotStepStatus::Busy } else { SnapshotStepStatus::Lost };
         }
         if step != SnapshotStep::Open && at.opening != opening {
             return SnapshotStepStatus::Lost;
         }
+
         match &at.step_result {
             Some(Err(reason)) => SnapshotStepStatus::Failed(reason.clone()),
             _ if step < at.step => SnapshotStepStatus::Done,

@@ -113,6 +113,7 @@ impl ListRange {
         if !self.reverse {
             return position;
         }
+
         // Spare capacity would cost `Bytes` a second allocation.
         let mut key = Vec::with_capacity(position.len().saturating_sub(2));
         let mut bytes = position.into_iter();

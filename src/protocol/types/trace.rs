@@ -139,6 +139,7 @@ impl TraceId {
             0xff => false,
             _ => rest.is_empty() || rest[0] == b'-',
         };
+
         let trace = &known[3..35];
         let parent = &known[36..52];
         let flags = &known[53..55];

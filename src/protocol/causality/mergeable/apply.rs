@@ -226,6 +226,7 @@ impl<'a> Edit<'a> {
                 }
                 _ => None,
             };
+
             if let (Entry::Share { first, total, .. }, Some(through)) = (entry, removed_through) {
                 self.reset_share(dot, first, total, through)?;
             }
@@ -233,6 +234,7 @@ impl<'a> Edit<'a> {
                 kept.push(stored);
             }
         }
+
         self.state.entries = kept;
         Ok(())
     }
@@ -272,6 +274,7 @@ impl<'a> Edit<'a> {
         if names.is_empty() {
             return Ok(());
         }
+
         let fields = self.state.fields(|name| names.contains(name));
         let actor = self.writer.actor;
         for (name, amount) in update.increments() {
@@ -282,17 +285,20 @@ impl<'a> Edit<'a> {
             if i64::try_from(after).is_err() && after.unsigned_abs() > before.unsigned_abs() && !ignores_limits {
                 return Err(Rejection::Overflow);
             }
+
             let is_own_share = |stored: &Stored<'_>| {
                 stored.dot.actor == actor && matches!(stored.entry, Entry::Share { name: own, .. } if own == name)
             };
             if self.writer.first_attempt.is_some() {
                 self.next_stamp = stamp_of_retry(self.next_stamp);
             }
+
             let own = self.state.entries.iter().position(is_own_share).map(|at| self.state.entries.remove(at));
             let (first, previous, total) = match own {
                 Some(Stored { dot, entry: Entry::Share { first, total, .. }, .. }) => (first, dot.stamp, total),
                 _ => (self.next_stamp, self.next_stamp, 0),
             };
+
             let Dot { stamp, .. } = self.add(Entry::Share { name, first, total: total.wrapping_add(amount.into()) });
             let increment = Some(Increment { first, previous, amount });
             self.state.ledger.append(Item { stamp, actor, request: self.request, increment });

@@ -61,6 +61,7 @@ impl<'a> Entry<'a> {
             Self::Share { .. } => SHARE,
         });
         put_text(&mut out, self.name());
+
         match self {
             Self::Member(_) => {}
             Self::Field { json, .. } => put_text(&mut out, json),
@@ -69,6 +70,7 @@ impl<'a> Entry<'a> {
                 put_signed(&mut out, total);
             }
         }
+
         Payload { value: Some(out.into()), written_at, expires_at: Some(LONG_AGO), ..Payload::default() }
     }
 

@@ -174,6 +174,7 @@ impl Ledger {
         let items = self.log.iter().enumerate();
         let mut attempts: Vec<(Request, usize)> = items.filter_map(|(at, item)| Some((item.request?, at))).collect();
         attempts.sort_unstable();
+
         let mut duplicates = Vec::new();
         for same_request in attempts.chunk_by(|a, b| a.0 == b.0) {
             let [earlier @ .., (_, latest)] = same_request else { continue };
@@ -186,6 +187,7 @@ impl Ledger {
                 }
             }
         }
+
         duplicates.sort_unstable();
         duplicates
     }
@@ -205,11 +207,13 @@ impl Ledger {
     pub(super) fn trim_log(&mut self, now: Wall, idempotency_window: Duration) {
         let is_older = |item: &Item, age| item.stamp.wall() + age < now;
         self.log.retain(|item| item.increment.is_some() || !is_older(item, idempotency_window));
+
         let outdated = self.log.partition_point(|item| is_older(item, RETENTION));
         let surplus = outdated.max(self.log.len().saturating_sub(LOG_ITEMS));
         if surplus == 0 {
             return;
         }
+
         let duplicates = self.duplicates();
         for &(at, share, amount) in duplicates.iter().take_while(|(at, ..)| *at < surplus) {
             let deduction = self.deductions.entry(share).or_default();
@@ -217,6 +221,7 @@ impl Ledger {
             deduction.through = self.log[at].stamp;
             deduction.written_at = now;
         }
+
         // The first attempt may be on a replica that is cut off. Only the retry's item can then cancel one of the two.
         let stays = |at: &usize| self.log[*at].is_retried_increment() && duplicates.iter().all(|(own, ..)| own != at);
         let retries: Vec<Item> =
@@ -237,6 +242,7 @@ impl Ledger {
             orphans.extend(may_return.then_some((deduction.written_at, deduction.through, share)));
             may_return
         });
+
         orphans.sort_unstable();
         for (.., share) in &orphans[..orphans.len().saturating_sub(MAX_ORPHANS)] {
             self.deductions.remove(share);
@@ -253,6 +259,7 @@ impl Ledger {
                 shares.push(share);
                 shares.len() - 1
             });
+
             put_len(&mut log, index * 2 + usize::from(item.request.is_some()));
             put_int(&mut log, item.stamp.0 - std::mem::replace(&mut last, item.stamp.0));
             if let Some(Request { id, fingerprint }) = item.request {
@@ -264,11 +271,13 @@ impl Ledger {
                 put_signed(&mut log, amount.into());
             }
         }
+
         out.reserve(8 + 16 * shares.len() + log.len() + 48 * self.deductions.len());
         put_len(out, shares.len());
         shares.into_iter().for_each(|share| put_dot(out, share));
         put_len(out, self.log.len());
         out.put_slice(&log);
+
         put_len(out, self.deductions.len());
         for (share, Deduction { reset, through, amount, written_at }) in &self.deductions {
             put_dot(out, *share);
@@ -282,6 +291,7 @@ impl Ledger {
     pub(super) fn decode(input: &mut Input<'_>) -> Result<Self, RecordError> {
         let invalid = RecordError::Malformed("invalid ledger");
         let shares = (0..input.len()?).map(|_| input.dot()).collect::<Result<Vec<_>, _>>()?;
+
         let count = input.len()?;
         let mut log = Vec::with_capacity(count.min(LOG_ITEMS) + 1);
         let mut stamp = 0_u64;
@@ -300,6 +310,7 @@ impl Ledger {
             }
             log.push(item);
         }
+
         let mut deductions = BTreeMap::new();
         for _ in 0..input.len()? {
             let share = input.dot()?;

@@ -84,6 +84,7 @@ impl<'a> State<'a> {
         let mut ledger = None::<Ledger>;
         let mut lifetimes = Vec::new();
         let mut entries = Vec::with_capacity(object.siblings().len());
+
         for sibling in object.siblings() {
             for payload in &sibling.payloads {
                 let dot = sibling.dot;
@@ -92,6 +93,7 @@ impl<'a> State<'a> {
                     entries.push(Stored { dot, entry: Entry::decode(payload)?, written_at });
                     continue;
                 }
+
                 let head = Head::decode(payload)?;
                 lifetimes.push(Lifetime {
                     began: head.began,
@@ -107,6 +109,7 @@ impl<'a> State<'a> {
                 }
             }
         }
+
         let running = lifetimes.iter().copied().filter(|lifetime| lifetime.end() > now);
         let inherited = running.max_by_key(|lifetime| (lifetime.expiry_set, lifetime.end()));
         let has_delete = lifetimes.iter().any(|lifetime| lifetime.expires_at == Some(LONG_AGO));

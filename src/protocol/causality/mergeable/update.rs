@@ -189,6 +189,7 @@ impl Update {
         if let Some((_, part)) = parts.into_iter().find(|(is_wrong, _)| *is_wrong) {
             return Err(InvalidUpdate::WrongPart { data_type, part });
         }
+
         let lengths = self.add.iter().chain(self.set.keys()).map(String::len);
         let longest = lengths.chain(self.increments().map(|(name, _)| name.len())).max().unwrap_or(0);
         match self.increments().count() {

@@ -143,6 +143,7 @@ impl DegradationMonitor {
         let has_stalled = self.rules.is_slow(stall, Duration::ZERO);
         self.stalls.record(now, stall);
         self.disk.record(now, if has_stalled { disk_delay.saturating_sub(stall) } else { disk_delay });
+
         for (store, peer) in &mut self.peers {
             for round_trips in [&mut peer.heartbeats, &mut peer.calls] {
                 round_trips.sample(&self.rules, now, locality.peers.contains_key(store), has_stalled);
@@ -150,6 +151,7 @@ impl DegradationMonitor {
             // A lost call counts like a lost heartbeat, however long its caller waits.
             peer.calls.sent.take_if(|sent| now.since(*sent) >= MAX_CALL_AGE);
         }
+
         self.judge_peers(locality, |peer| &mut peer.heartbeats.signal);
         self.judge_peers(locality, |peer| &mut peer.calls.signal);
         self.judge_self(locality);
@@ -174,12 +176,14 @@ impl DegradationMonitor {
         let all: Vec<Report> = locality.peers.keys().copied().filter_map(report).collect();
         let near: Vec<Report> = locality.in_region(locality.home).filter_map(report).collect();
         let reports = if near.is_empty() { &all } else { &near };
+
         if let Some(usual) = majority_bound(reports.iter().map(|report| report.stall)) {
             self.stalls.judge(&self.rules, STALL_SAMPLES, usual);
         }
         if let Some(usual) = majority_bound(reports.iter().map(|report| report.disk_delay)) {
             self.disk.judge(&self.rules, SLOW_DISK_SAMPLES, usual);
         }
+
         let cause = if self.stalls.is_slow(&self.rules, self.now) {
             Some(Cause::Stalls)
         } else if self.disk.is_slow(&self.rules, self.now) {
@@ -188,6 +192,7 @@ impl DegradationMonitor {
             let complaints = all.iter().filter(|report| report.finds_recipient_slow).count();
             (2 * complaints > all.len()).then_some(Cause::SlowResponses)
         };
+
         let disk_delay = self.disk.longest(REPORTED_SAMPLE);
         let stall = self.stalls.longest(REPORTED_SAMPLE);
         self.own = Report { cause, finds_recipient_slow: false, disk_delay, stall };

@@ -150,9 +150,11 @@ impl<K: Keys> ListCore<K> {
                     self.streams.push(ReplicaStream { store, partitions, in_flight: false, stalls: 0 });
                 }
             }
+
             if self.keys.len() >= self.wanted.keys || self.bytes >= self.wanted.bytes {
                 return ListStep::Done(self.finish_page(Some(self.last_key.clone())));
             }
+
             match self.merge.advance() {
                 MergeStep::Done => return ListStep::Done(self.finish_page(None)),
                 MergeStep::Key(key, entries) => self.add_key(key, entries),
@@ -208,6 +210,7 @@ impl<K: Keys> ListCore<K> {
             skipped => keys.max(skipped.saturating_mul(2).clamp(SCAN_BATCH.0, SCAN_BATCH.1)),
         };
         let (keys, bytes) = reply_limits(keys, bytes, stream.partitions.len(), self.partitions);
+
         KeyRangeRequest {
             stream: index,
             store: stream.store,
@@ -224,6 +227,7 @@ impl<K: Keys> ListCore<K> {
         let Some(before) = self.merge.complete_up_to(stream).cloned() else { return };
         let KeyRangeReply { mut keys, whole, unable } = answer;
         let store = self.streams[stream].store;
+
         let mut left = Vec::new();
         for (partition, reason) in unable {
             if let Ok(at) = self.streams[stream].partitions.binary_search(&partition) {
@@ -235,14 +239,17 @@ impl<K: Keys> ListCore<K> {
         if !left.is_empty() {
             self.unassigned.push((before.clone(), left));
         }
+
         if self.streams[stream].partitions.is_empty() {
             return self.merge.close(stream);
         }
+
         keys.retain(|(key, _)| self.streams[stream].partitions.binary_search(&self.rules.partition_of(key)).is_ok());
         let moved = whole.as_ref().is_none_or(|whole| *whole > before);
         if !self.merge.feed(stream, keys, whole) {
             return self.fail_stream(stream, NoVote::Failed);
         }
+
         self.streams[stream].stalls = if moved { 0 } else { self.streams[stream].stalls + 1 };
         if self.streams[stream].stalls >= MAX_STALLS {
             self.on_failed(stream, NoVote::TimedOut);

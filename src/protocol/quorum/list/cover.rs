@@ -89,6 +89,7 @@ impl Cover {
                     row.failed.push((member, NoVote::Unreachable));
                 }
             }
+
             let failed = |store: &StoreId| row.failed.iter().any(|(failed, _)| failed == store);
             let short = row
                 .requirement
@@ -100,6 +101,7 @@ impl Cover {
                 left.push(partition);
             }
         }
+
         let mut queried: BTreeMap<StoreId, Vec<PartitionId>> = BTreeMap::new();
         let mut next = if self.avoided.contains(&self.me) { self.best_candidate(&left, &rank) } else { Some(self.me) };
         while let Some(store) = next {
@@ -123,6 +125,7 @@ impl Cover {
                 *wide.entry(member).or_default() += 1;
             }
         }
+
         let order = |&(store, count): &(StoreId, usize)| {
             let tier = self.tiers.get(&store).copied().unwrap_or(0);
             (self.avoided.contains(&store), tier, std::cmp::Reverse(count), rank(store), store)

@@ -79,6 +79,7 @@ impl<T> Merge<T> {
     #[must_use]
     pub fn feed(&mut self, index: usize, keys: Vec<(Bytes, T)>, whole: Option<Bytes>) -> bool {
         let Some(before) = self.complete_up_to(index) else { return false };
+
         let mut last = before;
         for (key, _) in &keys {
             if key <= last {
@@ -89,6 +90,7 @@ impl<T> Merge<T> {
         if whole.as_ref().is_some_and(|whole| whole < last) {
             return false;
         }
+
         self.remove_position(index);
         self.streams[index].buffered.extend(keys);
         self.streams[index].whole = whole;
@@ -113,6 +115,7 @@ impl<T> Merge<T> {
         if self.streams.len() != 1 {
             return VecDeque::new();
         }
+
         self.remove_position(0);
         let keys = std::mem::take(&mut self.streams[0].buffered);
         self.insert_position(0);
@@ -129,6 +132,7 @@ impl<T> Merge<T> {
             }
             Some((key, StreamPosition::At, _)) => key.clone(),
         };
+
         let mut entries = Vec::with_capacity(1);
         while let Some((first, StreamPosition::At, at)) = self.order.first() {
             if *first != key {

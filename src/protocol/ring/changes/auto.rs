@@ -178,6 +178,7 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     if !view.is_complete() {
         return AutoChange { proposal: unblock_change(view, seen), ..AutoChange::default() };
     }
+
     let mut declined = Vec::new();
     let mut joining = Vec::new();
     let mut replacing = Vec::new();
@@ -215,6 +216,7 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
             }
         }
     }
+
     let mut postponed = None;
     let proposal = if !replacing.is_empty() {
         seen.plan(view, members).ok().map(|layout| (AutoChangeReason::Replace(replacing), layout))
@@ -239,11 +241,13 @@ fn plan_join(
             .map(|member| member.name.clone())
             .collect()
     };
+
     let may_reassign = seen.auto_join && newest.leaving().next().is_none();
     let waiting = if may_reassign { available(newest) } else { Vec::new() };
     if joining.is_empty() && waiting.is_empty() {
         return Ok(None);
     }
+
     let Ok(planned) = seen.plan(view, members) else { return Ok(None) };
     let layout = seen.without_down_members(view, planned)?;
     if !joining.is_empty() {
@@ -287,6 +291,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     let base = view.chain.live().first()?;
     let newest = view.chain.newest();
     let synced = |store| view.trackers.of(store).synced.contains(&newest.version());
+
     let new_store = |member: &Member| {
         let is_successor = |joiner: &&Member| {
             let is_new = joiner.store != member.store && !view.chain.removed_stores().contains(&joiner.store);
@@ -295,6 +300,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
         seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
     };
     let wiped = |member: &Member| new_store(member).is_some();
+
     let joins = |store| {
         if newest.is_non_voter(store) {
             newest.is_owner(store) && !base.is_owner(store)
@@ -308,6 +314,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     };
     let names = |members: &[&Member]| members.iter().map(|member| member.name.clone()).collect();
     let stores = |members: &[&Member]| members.iter().map(|member| member.store).collect::<BTreeSet<_>>();
+
     let dead: Vec<&Member> = newest.members().iter().filter(|member| gone(member)).collect();
     let removed: Vec<&Member> =
         dead.iter().copied().filter(|member| wiped(member) || !newest.is_non_voter(member.store)).collect();
@@ -316,10 +323,12 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     {
         return Some((AutoChangeReason::GiveUp(names(&dead)), layout));
     }
+
     if seen.pledged > newest.version() && view.all_synced(newest) {
         // Paxos adopts any accepted value. Otherwise the repeated layout completes with the same transfers.
         return Some((AutoChangeReason::Undecided, change::repeat_newest(view.chain).ok()?));
     }
+
     let first = newest.members().iter().find(|member| wiped(member))?;
     let others = newest.members().iter().filter(|member| member.store != first.store);
     let replacement = new_store(first).filter(|_| first.weight > 0);

@@ -172,6 +172,7 @@ impl Bootstrap {
             lowest_release,
             cluster_exists,
         };
+
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
@@ -238,6 +239,7 @@ impl Bootstrap {
         if self.state != State::Fresh {
             return self.current_step();
         }
+
         self.round += 1;
         self.probe_results.clear();
         let others =
@@ -262,11 +264,13 @@ impl Bootstrap {
         if self.state != State::Fresh {
             return self.current_step();
         }
+
         // Any member can report the cluster.
         let counts = matches!(result, ProbeResult::Ring(_)) || self.params.seeds.iter().any(|listed| listed == seed);
         if round != self.round || !counts {
             return BootstrapStep::Wait { why: format!("the reply from seed {seed} arrived too late; probing again") };
         }
+
         if let ProbeResult::Ring(chain) = &result
             && chain.removed_stores().contains(&self.me.store)
         {
@@ -280,6 +284,7 @@ impl Bootstrap {
             let chain = chain.clone();
             return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain));
         }
+
         self.probe_results.insert(seed.to_owned(), result);
         self.try_create_cluster()
     }
@@ -324,6 +329,7 @@ impl Bootstrap {
             None if self.lowest_release >= Some(Release::TRAILERS) => layout.into_format_5(),
             None => Ok(layout),
         });
+
         match layout {
             Ok(layout) => {
                 let chain = Chain::bootstrapped(layout);
@@ -346,11 +352,13 @@ impl Bootstrap {
         if self.cluster_exists {
             return wait(self.no_member_reason());
         }
+
         let seeds = &self.params.seeds;
         if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
             let listed = seeds.join(", ");
             return wait(format!("waiting for {expected} nodes (node.bootstrap_expect); the seeds lead to [{listed}]"));
         }
+
         for (seed, result) in &self.probe_results {
             match result {
                 ProbeResult::Fresh { seeds: theirs, .. } if theirs != seeds => {
@@ -371,12 +379,14 @@ impl Bootstrap {
                 ProbeResult::Fresh { .. } | ProbeResult::Ring(_) => {}
             }
         }
+
         let me = &self.me.peer_address;
         match seeds.first() {
             Some(first) if first == me => {}
             Some(first) => return wait(format!("waiting for {first}, the first seed, to bootstrap the cluster")),
             None => return wait("no seeds are configured".into()),
         }
+
         let mut members = vec![self.me.clone()];
         for seed in seeds.iter().filter(|seed| *seed != me) {
             match self.probe_results.get(seed) {
@@ -410,6 +420,7 @@ impl Bootstrap {
                 layout.cluster()
             );
         }
+
         match known {
             Some(known) => format!(
                 "cluster {name} ({}) lists {} at {} with store {}, but this directory is store {}: it was \

@@ -93,6 +93,7 @@ impl Chain {
         for layout in layouts {
             chain.push(layout)?;
         }
+
         if oldest > 1 && chain.layouts.len() < 2 {
             return Err(ChainError::Unsound("the newest layout's parent is missing"));
         }
@@ -105,6 +106,7 @@ impl Chain {
         if !chain.removed_stores.is_subset(&ended) {
             return Err(ChainError::Unsound("a store dropped by its layouts is not recorded as removed"));
         }
+
         chain.live_from = live_from;
         chain.removed_stores = ended;
         Ok(chain)
@@ -216,10 +218,12 @@ impl Chain {
         if next.spec().parent != newest.hash() || next.cluster() != newest.cluster() {
             return Err(ChainError::Fork { version: newest.version() });
         }
+
         let refused = |why: String| Err(ChainError::Successor { version, why });
         if next.grid() != newest.grid() || next.spec().replicas_max != newest.spec().replicas_max {
             return refused("the partition count and replicas_max are fixed when a cluster is created".into());
         }
+
         for member in next.members() {
             if self.removed_stores.contains(&member.store) {
                 return Err(ChainError::Ended { version, store: member.store });
@@ -228,6 +232,7 @@ impl Chain {
                 return refused(format!("store {} belongs to another node", member.store));
             }
         }
+
         let bucket = |name: &str, before: &BucketSettings, after: &BucketSettings| {
             let is_same_bucket = before.decoded_id().without_feed() == after.decoded_id().without_feed();
             if is_same_bucket && (before.mode, before.role) != (after.mode, after.role) {
@@ -269,10 +274,12 @@ impl Chain {
                 None => merged.push(layout.clone())?,
             }
         }
+
         if merged.newest().version() == other.newest().version() {
             merged.removed_stores.extend(&other.removed_stores);
         }
         merged.drop_before(other.live_from);
+
         let news = merged != *self;
         *self = merged;
         Ok(news)

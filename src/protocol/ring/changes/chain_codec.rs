@@ -24,10 +24,12 @@ pub(in crate::protocol::ring) fn encode(chain: &Chain) -> Bytes {
     let layouts: Vec<Bytes> = chain.layouts().iter().map(Layout::encode).collect();
     let size = layouts.iter().map(|layout| 4 + layout.len()).sum::<usize>() + 16 * chain.removed_stores().len();
     let mut out = BytesMut::with_capacity(17 + size);
+
     out.put_u8(CHAIN_FORMAT);
     out.put_u64(chain.live_from());
     put_count(&mut out, chain.removed_stores().len());
     chain.removed_stores().iter().for_each(|store| out.put_slice(store.as_bytes()));
+
     put_count(&mut out, layouts.len());
     for layout in layouts {
         put_count(&mut out, layout.len());
@@ -41,15 +43,18 @@ pub(in crate::protocol::ring) fn decode(bytes: &[u8]) -> Result<Chain, ChainErro
     let mut from = Reader(bytes);
     expect_format(&mut from, CHAIN_FORMAT)?;
     let live_from = from.u64()?;
+
     let mut ended = BTreeSet::new();
     for _ in 0..from.count(REMOVED_STORES_MAX, "removed stores")? {
         insert_ascending(&mut ended, StoreId::from_bits(u128::from_be_bytes(from.array()?)), "removed stores")?;
     }
+
     let mut layouts = Vec::new();
     for _ in 0..from.count(LAYOUTS_MAX, "chain")? {
         let length = from.u32()? as usize;
         layouts.push(Layout::decode(from.take(length)?)?);
     }
+
     expect_end(&from)?;
     Chain::new(layouts, live_from, ended)
 }

@@ -101,12 +101,14 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
         let again = *next.spec() == successor(newest) && next.indexes() == newest.indexes();
         return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
     }
+
     let unfinished = newest.version();
     let skips = newest.members().iter().any(|member| next.member_by_store(member.store).is_none());
     let joins = next.members().iter().find(|member| newest.member_by_store(member.store).is_none());
     if let Some(joins) = joins.filter(|_| !skips || next.members().len() > newest.members().len()) {
         return Err(SuccessorError::Joins { unfinished, store: joins.store });
     }
+
     let base = &chain.live()[0];
     let reverts_n = has_same_placement(base, next) && !has_same_placement(base, newest);
     if is_bucket_change(newest, next) && !reverts_n {
@@ -118,6 +120,7 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
         }
         return Ok(SuccessorKind::Change);
     }
+
     if *next.spec() == successor(newest) {
         return Ok(SuccessorKind::Same);
     }
@@ -146,6 +149,7 @@ pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), S
     };
     let is_lost = |bucket: &&Bucket| owned(newest, bucket) && !owned(next, bucket) && !is_given_up(bucket);
     let lost: Vec<&Bucket> = next.spec().buckets.keys().filter(is_lost).collect();
+
     // Suggest an existing region, since a bucket cannot be placed in one without members.
     let region = next.regions().find(|region| newest.regions().any(|now| now == *region)).or(next.regions().next());
     let (Some(first), Some(region)) = (lost.first(), region) else { return Ok(()) };
@@ -167,6 +171,7 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
     let base = &chain.live()[0];
     let newest = chain.newest();
     let mut spec = successor(newest);
+
     let labels: BTreeSet<&str> = base.regions().collect();
     let mut members = newest.members().to_vec();
     for member in &mut members {
@@ -176,10 +181,12 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
             member.weight = before.weight;
         }
     }
+
     let placed = |member: &Member, labels: &BTreeSet<&str>| {
         member.weight == 0 || labels.contains(member.region.as_str()) || newest.is_non_voter(member.store)
     };
     members.retain(|member| !skipped.contains(&member.store) && placed(member, &labels));
+
     let stays = |store: StoreId| members.iter().any(|member| member.store == store);
     let owners = base.spec().regions.iter().flat_map(|table| &table.owners).map(|owner| base.member(*owner).store);
     let filled = if owners.into_iter().all(stays) {
@@ -188,9 +195,11 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
         let old = members.iter().filter(|member| base.member_by_store(member.store).is_some());
         planner::plan_without(base, old.cloned().collect(), &members.iter().map(|member| member.store).collect())?
     };
+
     members.retain(|member| placed(member, &filled.regions().collect()));
     spec.regions = filled.spec().regions.iter().map(|table| reindex_owners(&filled, table, &members)).collect();
     spec.members = members;
+
     spec.default_bucket = with_n_of(&spec.default_bucket, &base.spec().default_bucket);
     let mut keeps_exclusion = false;
     for (name, settings) in &mut spec.buckets {
@@ -208,6 +217,7 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
             *settings = with_n_of(settings, before);
         }
     }
+
     let next = newest.with_spec(spec)?;
     if has_same_placement(newest, &next) && skipped.is_empty() {
         return Err(SuccessorError::NothingToAbort { unfinished: newest.version() });
@@ -269,6 +279,7 @@ impl ChainView<'_> {
         if has_same_placement(read, newest) {
             return Ok(newest.clone());
         }
+
         let mut spec = LayoutSpec {
             members: read.members().to_vec(),
             regions: read.spec().regions.clone(),

@@ -64,6 +64,7 @@ impl<'a> Region<'a> {
         let held = members.iter().copied().filter(|index| down.contains(&planned.member(*index).store)).collect();
         let labels = members.iter().map(|index| planned.member(*index)).map(|member| (member.weight, &*member.zone));
         let topology = RegionTopology::new(planned.grid().q() as usize, labels);
+
         let width = usize::from(table.width);
         let mut loads = vec![vec![0; planned.members().len()]; width];
         for (slot, owner) in table.owners.iter().enumerate() {
@@ -82,11 +83,13 @@ impl<'a> Region<'a> {
             let mut old: Vec<_> =
                 current.owners_in(&table.region, partition, table.width).iter().map(successor).collect();
             old.resize(list.len(), None);
+
             let held_only = |owner: Option<MemberIndex>| owner.filter(|owner| self.held.contains(owner));
             let fixed: Vec<_> = old.iter().map(|owner| held_only(*owner)).collect();
             if list.iter().map(|owner| held_only(Some(*owner))).eq(fixed.iter().copied()) {
                 continue;
             }
+
             let Some(filled) = self.fill(partition, fixed, list, &old) else { continue };
             for (position, owner) in filled.into_iter().enumerate() {
                 self.loads[position][list[position].get()] -= 1;
@@ -120,6 +123,7 @@ impl<'a> Region<'a> {
                     rendezvous_hash(partition, member.store.bits()),
                 )
             };
+
             let fitting = self.members.iter().copied().filter(|member| self.fits(&slots, position, *member));
             slots[position] = Some(fitting.min_by_key(preference)?);
         }

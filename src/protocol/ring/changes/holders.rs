@@ -59,6 +59,7 @@ impl FormerHolders {
         let owners = |layouts: &[Layout], partition| -> BTreeSet<StoreId> {
             distinct(layouts).into_iter().flat_map(|layout| partition_owners(layout, partition)).collect()
         };
+
         if chain.live_from() == 1 && self.live_from != 1 {
             let owned = live[0].partitions_of(me).into_iter();
             *self = Self { live_from: 1, lists: owned.map(|partition| (partition, BTreeSet::new())).collect() };
@@ -66,6 +67,7 @@ impl FormerHolders {
         if self.live_from == chain.live_from() {
             return;
         }
+
         let dropped: Option<Vec<Layout>> =
             (self.live_from..chain.live_from()).map(|version| known.get(&version).cloned()).collect();
         self.live_from = chain.live_from();
@@ -73,6 +75,7 @@ impl FormerHolders {
         if distinct(&[&dropped[..], &live[..1]].concat()).len() == 1 {
             return;
         }
+
         self.lists.retain(|partition, list| {
             let current = owners(live, *partition);
             list.extend(&holders(&dropped, *partition) - &holders(live, *partition));

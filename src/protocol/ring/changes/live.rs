@@ -211,6 +211,7 @@ impl<'a> ChainView<'a> {
         if self.is_complete() {
             return Vec::new();
         }
+
         let newest = self.chain.newest();
         let awaited = |store| {
             let tracker = self.trackers.of(store);
@@ -222,11 +223,13 @@ impl<'a> ChainView<'a> {
                 () => None,
             }
         };
+
         let steps: Vec<_> =
             self.awaited_members(newest).into_iter().filter_map(|store| Some((store, awaited(store)?))).collect();
         if !steps.is_empty() {
             return steps;
         }
+
         let has_confirmed =
             |store| self.confirmations_of(store).is_some_and(|its| its.confirmed.contains(&newest.version()));
         let silent = self.chain.voters().into_iter().map(|(_, store)| store).filter(|store| !has_confirmed(*store));

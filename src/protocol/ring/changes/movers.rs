@@ -34,6 +34,7 @@ impl Movers {
         if has_same_placement(older, newer) {
             return;
         }
+
         let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
             if has_nothing_to_move(older, newer, bucket.as_ref()) {
@@ -47,6 +48,7 @@ impl Movers {
                 )) {
                     continue;
                 }
+
                 let before = replicas_of(older, partition, bucket.as_ref());
                 let after = replicas_of(newer, partition, bucket.as_ref());
                 self.all.extend(before.stores().filter(|store| !after.contains(*store)));
@@ -91,6 +93,7 @@ pub(super) fn sources_of(
     if has_same_replicas(older, newer) || older.contains(owner) && !must_resync(older, newer, owner) {
         return None;
     }
+
     let regions = || older.regions.iter().zip(&newer.regions);
     let only_swaps = older.regions.len() == newer.regions.len()
         && regions().all(|(before, after)| {
@@ -99,6 +102,7 @@ pub(super) fn sources_of(
                 && before.owners.len() == after.owners.len()
                 && after.owners.iter().all(stays_in_region)
         });
+
     let home = regions().filter(|(_, after)| after.owners.contains(&owner));
     let departers: Vec<StoreId> =
         home.flat_map(|(before, _)| &before.owners).copied().filter(|store| !newer.contains(*store)).collect();

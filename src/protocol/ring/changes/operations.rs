@@ -294,6 +294,7 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     if *changes == Changes::default() {
         return Err(PlanError::Nothing);
     }
+
     let stores = newest.members().iter().map(|member| member.store);
     let down = stores.filter(|store| !is_up(view, facts, *store)).collect();
     let (next, replaced) = if changes.abort {
@@ -309,6 +310,7 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
         }
         (next, replaced)
     };
+
     let next = hold_positions(view.last_complete(), next, &down)?;
     if next.members() == newest.members() && next.spec().regions == newest.spec().regions && !changes.abort {
         return Err(PlanError::Nothing);
@@ -316,6 +318,7 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     if view.is_complete() {
         change::check_buckets_keep_owners(newest, &next)?;
     }
+
     build_plan(view, facts, next, replaced)
 }
 
@@ -361,6 +364,7 @@ pub fn data_loss_of_successor(
     if gone.is_empty() {
         return Vec::new();
     }
+
     let mut chain = view.chain.clone();
     if view.is_complete() {
         // The older layouts are obsolete, but this node has not dropped them yet.
@@ -403,6 +407,7 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
     if view.is_complete() {
         return Err(PlanError::Complete { newest: newest.version() });
     }
+
     let mut skipped = resolve_dead_members(view, facts, &changes.remove)?;
     // The operator gives up on the joiners that are down.
     let base = &view.chain.live()[0];
@@ -410,6 +415,7 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
     let kept = change::abort(view.chain, &skipped);
     skipped.extend(joiners.filter(|store| !is_up(view, facts, *store)));
     let removed = change::abort(view.chain, &skipped)?;
+
     // Without proof that the joiners have no writes of their own, they stay members until the abort is complete.
     let loses = |layout: &Layout| risks(view, facts, layout).loses;
     let voters_up = newest.members().iter().filter(|member| is_up(view, facts, member.store)).count();
@@ -447,6 +453,7 @@ fn apply_member_changes(
     let gone = resolve_dead_members(view, facts, &removed)?;
     let mut members: Vec<Member> =
         current_members.iter().filter(|member| !gone.contains(&member.store)).cloned().collect();
+
     let mut leaving = BTreeSet::new();
     for name in &changes.leave {
         let found = find_member(current_members, name)?;
@@ -460,6 +467,7 @@ fn apply_member_changes(
             (_, true) => {}
         }
     }
+
     let mut replaced = BTreeMap::new();
     let replacing = changes.replace.iter().map(|replace| (&replace.new, Some(&replace.old)));
     for (name, old) in changes.add.iter().map(|name| (name, None)).chain(replacing) {
@@ -476,6 +484,7 @@ fn apply_member_changes(
         }
         members.push(joiner.clone());
     }
+
     for (name, weight) in &changes.weights {
         let index = member_position(&members, name)?;
         let member = &mut members[index];
@@ -487,12 +496,14 @@ fn apply_member_changes(
     if let Some(light) = members.iter().find(|member| member.weight == 0 && requires_weight(view, changes, member)) {
         return Err(PlanError::NoWeight { name: light.name.clone() });
     }
+
     for (name, labels) in &changes.labels {
         let index = member_position(&members, name)?;
         let member = &mut members[index];
         labels.zone.iter().for_each(|zone| member.zone.clone_from(zone));
         labels.region.iter().for_each(|region| member.region.clone_from(region));
     }
+
     members.iter_mut().filter(|member| leaving.contains(&member.store)).for_each(|member| member.weight = 0);
     Ok((members, replaced))
 }

@@ -60,6 +60,7 @@ pub fn restored(
         }
         client.iter().for_each(|address| member.client_address.clone_from(address));
     }
+
     // Addresses are hashed in, so nodes restored with different ones get different cluster ids and reject each other.
     let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 a cluster restored from a snapshot");
     hasher.update(&layout.hash().0).update(&newest.to_be_bytes());
@@ -72,10 +73,12 @@ pub fn restored(
         half.copy_from_slice(&blake3::keyed_hash(&secret, bytes).as_bytes()[..16]);
         u128::from_be_bytes(half)
     };
+
     let cluster = ClusterId::from_bits(id(b"cluster") & !MARK_MASK | MARK);
     let stores: BTreeMap<StoreId, StoreId> =
         members.iter().map(|member| (member.store, StoreId::from_bits(id(member.store.as_bytes())))).collect_map();
     members.iter_mut().for_each(|member| member.store = stores[&member.store]);
+
     // Create two layouts with the same members: a history needs the newest layout's parent, and this makes all members
     // voters.
     let first = LayoutSpec {
@@ -91,6 +94,7 @@ pub fn restored(
         layout.trailer().map(|trailer| Trailer { non_voters, fleet: None, loss_scope: None, ..trailer.clone() });
     let first = Layout::with_trailer(first, trailer)?;
     let second = first.with_spec(LayoutSpec { version: newest + 2, parent: first.hash(), ..first.spec().clone() })?;
+
     let version = second.version();
     let ended: BTreeSet<StoreId> = before.members.iter().map(|member| member.store).collect();
     Ok(RestoredLayouts { chain: Chain::new(vec![first, second], version, ended)?, stores })

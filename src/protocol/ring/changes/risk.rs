@@ -49,6 +49,7 @@ impl fmt::Display for ReplicaShortfall {
                  one with `quorate bucket set {bucket} regions.NAME=N`"
             );
         }
+
         write!(f, "layout {version}: partition {partition}")?;
         if *partitions > 1 {
             write!(f, " and {} more", partitions - 1)?;
@@ -101,6 +102,7 @@ pub fn data_loss_risks(
             layouts.push(layout);
         }
     }
+
     let has_data = |store: StoreId| !gone(store) && !unsynced.contains(&store);
     let lost = |left: usize, n: usize| n - left > n / 2;
     layouts.into_iter().flat_map(|layout| find_shortfalls(layout, lost, &has_data)).collect()
@@ -124,6 +126,7 @@ fn find_shortfalls(
             let over_all = (None, count(&lists.regions.iter().collect::<Vec<_>>()));
             // Includes a bucket stored in no region, reported as 0 of 0.
             let over_all = (lists.regions.len() != 1).then_some(over_all);
+
             for (region, (left, n)) in each.chain(over_all).filter(|(_, (left, n))| short(*left, *n)) {
                 match found.iter_mut().find(|candidate| candidate.region == region && candidate.bucket == bucket) {
                     Some(known) => known.partitions += 1,

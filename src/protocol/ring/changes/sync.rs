@@ -80,6 +80,7 @@ pub fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
             |layout: &Layout| layout.regions().map(|region| settings_of(layout, bucket).n_in(region)).collect();
         live.iter().map(in_layout).collect()
     };
+
     let default = counts(None);
     let mut seen = BTreeSet::new();
     let configured: BTreeSet<&Bucket> = live.iter().flat_map(Layout::buckets_with_own_counts).collect();
@@ -126,6 +127,7 @@ impl ChainView<'_> {
         if newest == 0 || self.own().synced.contains(&self.chain.newest().version()) {
             return Vec::new();
         }
+
         let placements = placements(self.chain.live());
         let gain = |partition| {
             let missing =
@@ -184,6 +186,7 @@ impl ChainView<'_> {
             let settings = settings_of(complete, *bucket);
             bucket.is_none() || self.chain.live().iter().all(|layout| settings_of(layout, *bucket) == settings)
         };
+
         super::movers::stored_placements(&layouts).iter().map(Option::as_ref).filter(is_unchanged).any(|bucket| {
             complete.grid().partitions().any(|partition| {
                 let has_data = |layout: &Layout| self.is_synced_owner(merged, layout.version(), partition, bucket);
@@ -209,6 +212,7 @@ impl ChainView<'_> {
         if !replicas.contains(self.me) {
             return missing;
         }
+
         let is_removed = |store| self.chain.removed_stores().contains(&store);
         // An older release does not say whether its copy is unsynced, so the departer's release must be known.
         let is_usable = |store| !is_removed(store) && !self.is_legacy(store) && self.confirmations_of(store).is_some();
@@ -223,6 +227,7 @@ impl ChainView<'_> {
                 counted = older;
                 continue;
             }
+
             let since = *unchanged_since.get_or_insert(older.version() + 1);
             let Some(sources) = sources_of(&before, &replicas, self.me, is_usable) else { continue };
             if !self.is_fenced(older) {

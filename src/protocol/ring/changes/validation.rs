@@ -90,6 +90,7 @@ impl ChainView<'_> {
         if !is_fallback || owns {
             return Err(self.rejection(LayoutRejectionReason::NotFallback));
         }
+
         live.retain(|version| {
             let layout = self.chain.get(*version);
             layout.is_some_and(|layout| replicas_of(layout, partition, bucket).contains(owner))
@@ -113,6 +114,7 @@ impl ChainView<'_> {
         if version < self.own().sync_ack {
             return Err(self.rejection(LayoutRejectionReason::Superseded));
         }
+
         let owner =
             self.chain.get(version).is_some_and(|layout| replicas_of(layout, partition, bucket).contains(self.me));
         match (owner, self.is_synced_owner(merged, version, partition, bucket)) {

@@ -54,10 +54,12 @@ impl<'a> Placement<'a> {
         let targets = shape.targets(width);
         let bounds = (1..=width).map(|n| shape.bounds(&targets[n - 1], n).loads).collect();
         let everywhere = (1..=width).map(|n| groups_owning_all_partitions(shape, &targets[n - 1], n)).collect();
+
         let mut loads = vec![vec![0; shape.len()]; width];
         for (index, owner) in old.iter().enumerate().filter(|(_, owner)| **owner != FREE) {
             loads[index % width..].iter_mut().for_each(|load| load[*owner] += 1);
         }
+
         let zone_caps = (1..=width).map(|n| shape.zone_cap(n)).collect();
         let owned = vec![Vec::new(); shape.len()];
         let lists = old.clone();
@@ -204,6 +206,7 @@ impl<'a> Placement<'a> {
                 self.assign(partition, member);
             }
         }
+
         for bound in [LoadBound::Min, LoadBound::Max] {
             for partition in 0..self.shape.q {
                 if self.owner(partition) == FREE
@@ -213,6 +216,7 @@ impl<'a> Placement<'a> {
                 }
             }
         }
+
         // If only full members are eligible, use the cheapest and rebalance later.
         for partition in 0..self.shape.q {
             if self.owner(partition) != FREE {
@@ -269,6 +273,7 @@ impl<'a> Placement<'a> {
         let previous = &mut previous[..self.width];
         previous[..self.position].copy_from_slice(&current[..self.position]);
         previous[self.position] = member;
+
         for at in self.position + 1..self.width {
             let stays = |owner: usize, listed: &[usize]| {
                 let in_zone = |other: &&usize| **other != FREE && self.shape.zones[**other] == self.shape.zones[owner];
@@ -278,6 +283,7 @@ impl<'a> Placement<'a> {
             let candidates = [current[at], current[self.position]];
             previous[at] = candidates.into_iter().find(|o| *o != FREE && stays(*o, settled)).unwrap_or(FREE);
         }
+
         let mut cost = 0;
         for index in self.position..self.width {
             let gains =
@@ -286,6 +292,7 @@ impl<'a> Placement<'a> {
             if index == self.position {
                 continue; // The caller balances the loads at this n.
             }
+
             let added = previous[..=index].iter().filter(|o| !current[..=index].contains(o)).map(|owner| (*owner, 1));
             let left = current[..=index].iter().filter(|o| !previous[..=index].contains(o)).map(|owner| (*owner, -1));
             for (owner, change) in added.chain(left).filter(|(owner, _)| *owner != FREE) {
@@ -329,6 +336,7 @@ impl<'a> Placement<'a> {
                 }
             }
         }
+
         while let Some(Reverse((cost, rank, donor, partition, recipient))) = ways.pop() {
             if !self.is_above(donor, from) || !self.is_below(recipient, to) || self.owner(partition) != donor {
                 continue;
@@ -349,6 +357,7 @@ impl<'a> Placement<'a> {
         if recipients.is_empty() {
             return false;
         }
+
         let mut reached_by: Vec<Option<usize>> = vec![None; self.shape.len()];
         let mut unreached: Vec<usize> = (0..self.shape.len()).filter(|member| !donors.contains(member)).collect();
         let mut queue: VecDeque<Vec<usize>> = donors.into_iter().map(|donor| self.at_position[donor].clone()).collect();
@@ -361,6 +370,7 @@ impl<'a> Placement<'a> {
                     self.apply_path(recipient, &reached_by);
                     return true;
                 }
+
                 let (near, far) = unreached.into_iter().partition(|member| self.is_eligible(partition, *member));
                 unreached = far;
                 let near: Vec<usize> = near;

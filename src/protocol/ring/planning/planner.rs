@@ -83,6 +83,7 @@ fn assign_owners(
     members.sort_by_key(|member| member.node);
     let stay = |member: &&Member| member.weight > 0 && !left_out.contains(&member.store);
     let regions: BTreeSet<&str> = members.iter().filter(stay).map(|member| member.region.as_str()).collect();
+
     spec.regions = regions
         .into_iter()
         .map(|region| {
@@ -114,11 +115,13 @@ fn old_owners(
 ) -> Vec<usize> {
     let mut old = vec![FREE; q * width];
     let Some(current) = current else { return old };
+
     let successor: Vec<usize> = current
         .members()
         .iter()
         .map(|gone| local.binary_search_by_key(&gone.node, |(_, member)| member.node).unwrap_or(FREE))
         .collect();
+
     for partition in current.grid().partitions() {
         let owners = current.owners_in(region, partition, u8::try_from(width).unwrap_or(u8::MAX));
         for (position, owner) in owners.iter().enumerate() {

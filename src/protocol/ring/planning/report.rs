@@ -50,6 +50,7 @@ impl PlacementReport {
                 zone_violations: 0,
             })
             .collect();
+
         for table in &layout.spec().regions {
             add_region_stats(before, layout, table, &mut figures);
         }
@@ -82,11 +83,13 @@ fn add_region_stats(before: Option<&Layout>, layout: &Layout, table: &RegionOwne
         layout.members().iter().enumerate().filter(|(_, m)| m.region == table.region && m.weight > 0).collect();
     let mut local = vec![usize::MAX; layout.members().len()];
     members.iter().enumerate().for_each(|(at, (global, _))| local[*global] = at);
+
     let shape = RegionTopology::new(
         layout.grid().q() as usize,
         members.iter().map(|(_, member)| (member.weight, member.zone.as_str())),
     );
     let targets = shape.targets(usize::from(table.width));
+
     for at in stats {
         let n = at.n.min(table.width);
         let wanted = shape.bounds(&targets[usize::from(n) - 1], usize::from(n));
@@ -106,19 +109,23 @@ fn add_region_stats(before: Option<&Layout>, layout: &Layout, table: &RegionOwne
                     *load += 1;
                 }
             }
+
             for owner in owners {
                 load[local[owner.get()]] += 1;
                 at.moves += usize::from(!stores_before.contains(&layout.member(*owner).store));
             }
+
             let zones: Vec<usize> = owners.iter().map(|owner| shape.zones[local[owner.get()]]).collect();
             let max = zones.iter().map(|zone| zones.iter().filter(|other| *other == zone).count()).max().unwrap_or(0);
             at.zone_violations += usize::from(max > shape.zone_cap(usize::from(n)));
         }
+
         let shares = (0..members.len()).map(|member| shape.share(member, usize::from(n)));
         for (member, share) in shares.enumerate() {
             at.max_over_mean = at.max_over_mean.max(load[member] as f64 / share);
         }
         at.least_max_over_mean = at.least_max_over_mean.max(wanted.ratio);
+
         let by_load: usize =
             wanted.loads.iter().zip(&load_before).map(|((low, _), previous)| low.saturating_sub(*previous)).sum();
         at.least_moves += by_load.max(must_gain);

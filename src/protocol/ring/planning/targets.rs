@@ -75,6 +75,7 @@ impl RegionTopology {
         let cap = self.zone_cap(n);
         let bounds: Vec<(f64, f64)> =
             self.zone_sizes.iter().map(|size| (q * (cap - 1).min(*size) as f64, q * cap.min(*size) as f64)).collect();
+
         let level =
             |member: usize, by_weight: f64| (by_weight * f64::from(self.weights[member])).max(before[member]).min(q);
         let zone_sums = |by_weight: f64| {
@@ -86,9 +87,11 @@ impl RegionTopology {
             let sums = zone_sums(by_weight).into_iter().zip(&bounds);
             sums.map(|(sum, (low, high))| sum.max(*low).min(*high)).collect::<Vec<f64>>()
         };
+
         let everywhere = bisect((n * self.q) as f64, q, |by_weight| clamped(by_weight).iter().sum());
         let wanted = clamped(everywhere);
         let free = zone_sums(everywhere);
+
         let per_zone: Vec<f64> = (0..bounds.len())
             .map(|zone| {
                 if (wanted[zone] - free[zone]).abs() < EPSILON {
@@ -117,6 +120,7 @@ impl RegionTopology {
         let ratio = |member: usize, load: usize| load as f64 / self.share(member, n);
         let whole: Vec<(usize, usize)> =
             targets.iter().map(|t| ((t + EPSILON).floor() as usize, (t - EPSILON).ceil() as usize)).collect();
+
         let cap = self.zone_cap(n);
         let mut sums = vec![0.0; self.zone_sizes.len()];
         targets.iter().zip(&self.zones).for_each(|(target, zone)| sums[*zone] += target);
@@ -129,6 +133,7 @@ impl RegionTopology {
         for (member, zone) in self.zones.iter().enumerate() {
             groups.entry(numbered(*zone).then_some(*zone)).or_default().push(member);
         }
+
         let mut max = (0..self.len()).map(|m| ratio(m, whole[m].0)).fold(0.0, f64::max);
         for members in groups.values() {
             let sum = members.iter().map(|m| targets[*m]).sum::<f64>().round() as usize;
@@ -139,6 +144,7 @@ impl RegionTopology {
             let last = raised_count.checked_sub(1).and_then(|last| raised.get(last));
             max = max.max(last.copied().unwrap_or(0.0));
         }
+
         let fits = |m: usize| ratio(m, whole[m].1) <= max + EPSILON;
         let loads = (0..self.len()).map(|m| if fits(m) { whole[m] } else { (whole[m].0, whole[m].0) }).collect();
         Bounds { loads, ratio: max }

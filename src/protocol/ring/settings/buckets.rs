@@ -73,6 +73,7 @@ impl Layout {
         if settings.n_in_region.is_empty() {
             return u16::from(settings.n);
         }
+
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[settings.n]);
         for (region, n) in &settings.n_in_region {
@@ -211,6 +212,7 @@ pub(crate) fn set_with_kind(
             return Err(BucketError::Role { bucket, is: current.role.as_str() });
         }
     }
+
     let id = if before.is_configured() { before.id } else { new_id(newest, before, kind) };
     let starts_generation = !before.is_configured() && kind.starts_generation();
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
@@ -266,6 +268,7 @@ fn validate_replica_counts(
     if wanted.n > 0 || wanted.n_in_region.is_empty() {
         number("n", 1, wanted.n)?;
     }
+
     let mut regions = wanted.n_in_region.clone();
     regions.sort();
     for (index, (region, n)) in regions.iter().enumerate() {
@@ -281,6 +284,7 @@ fn validate_replica_counts(
             return Err(BucketError::Twice(region.clone()));
         }
     }
+
     let settings = BucketSettings { n: wanted.n, n_in_region: regions, ..BucketSettings::default() };
     if settings.replicas_in(newest) == 0 { Err(BucketError::Nowhere) } else { Ok(settings.n_in_region) }
 }
@@ -296,6 +300,7 @@ pub(super) fn successor_with_bucket(
         cluster: Some(newest.cluster()),
         ..newest.spec().clone()
     };
+
     let is_created = settings.is_configured() && !newest.settings(bucket).is_configured();
     let is_new_name = spec.buckets.insert(bucket.clone(), settings).is_none();
     if is_created && spec.buckets.values().filter(|settings| settings.is_configured()).count() > BUCKETS_MAX {
@@ -306,6 +311,7 @@ pub(super) fn successor_with_bucket(
     {
         return Err(BucketError::TooMany);
     }
+
     Ok(super::feed::restart_affected_feeds(std::slice::from_ref(newest), newest.with_spec(spec)?, &[])?)
 }
 

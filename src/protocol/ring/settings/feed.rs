@@ -62,6 +62,7 @@ pub(in crate::protocol::ring) fn restart_affected_feeds(
         };
         drops_majority(layout, &next, bucket) || losses.iter().any(has_placement)
     };
+
     let mut spec = next.spec().clone();
     for (bucket, settings) in &mut spec.buckets {
         if settings.feed().is_some() && live.iter().any(|layout| is_affected(bucket, layout)) {

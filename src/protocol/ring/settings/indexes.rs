@@ -61,6 +61,7 @@ impl Layout {
             }
             None => {}
         }
+
         let settings = self.settings(bucket);
         settings.kind().check_indexable()?;
         if spec.scope == IndexScope::Group && settings.delimiter().is_none() {
@@ -69,6 +70,7 @@ impl Layout {
         if self.indexes_of(bucket).count() >= MAX_PER_BUCKET || self.indexes().len() >= MAX_PER_CLUSTER {
             return Err(IndexError::TooMany);
         }
+
         let id = self.next_index_id(bucket, name);
         Ok(Some(Index {
             bucket: bucket.clone(),

@@ -37,17 +37,20 @@ impl Observations {
         let voters = chain.voters();
         let majority = voters.len() / 2 + 1;
         let votes: Vec<&Self> = voters.iter().filter_map(|(_, store)| reports.get(store)).collect();
+
         let mut agreed = Self::default();
         for store in chain.newest().members().iter().map(|member| member.store) {
             let mut times: Vec<Duration> = votes.iter().filter_map(|vote| vote.down.get(&store).copied()).collect();
             times.sort_unstable_by(|one, other| other.cmp(one));
             agreed.down.extend(times.get(majority - 1).map(|time| (store, *time)));
+
             let is_in = |set: fn(&Self) -> &BTreeSet<StoreId>| {
                 (votes.iter().filter(|vote| set(vote).contains(&store)).count() >= majority).then_some(store)
             };
             agreed.stalled.extend(is_in(|vote| &vote.stalled));
             agreed.unsteady.extend(is_in(|vote| &vote.unsteady));
         }
+
         (votes.len() >= majority).then_some(agreed)
     }
 

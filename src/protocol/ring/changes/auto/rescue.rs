@@ -52,6 +52,7 @@ pub(crate) fn abort_if_harmful(
     if has_same_owners(base, newest) || view.all_synced(newest) || view.is_complete() {
         return None;
     }
+
     let down = seen.down_for_at_least(newest, ABORT_AFTER);
     let is_available = |store| newest.member_by_store(store).is_some() && !down.contains(&store);
     let reason = if !down.is_empty() && loses_quorum(base, newest, is_available) {
@@ -61,11 +62,13 @@ pub(crate) fn abort_if_harmful(
     } else {
         return None;
     };
+
     // In a layout without a trailer, joiners that stay members become voters.
     let leaves_majority = 2 * down.len() < newest.members().len();
     let is_joiner = |store: &StoreId| base.member_by_store(*store).is_none() && !newest.is_non_voter(*store);
     let removed = down.iter().copied().filter(|store| !leaves_majority && is_joiner(store)).collect();
     let layout = restore_owners(view, seen, &removed)?;
+
     let helps = reason != Rescue::NoQuorum || !loses_quorum(base, &layout, is_available);
     (helps && !has_same_owners(newest, &layout)).then_some((reason, layout))
 }
@@ -96,6 +99,7 @@ pub(super) fn loses_quorum(before: &Layout, after: &Layout, is_available: impl F
         has_majority(&old.regions) && !has_majority(&new.regions)
             || regions.any(|(old, new)| has_majority(old) && !has_majority(new))
     };
+
     stored_placements(std::slice::from_ref(after)).iter().any(|bucket| {
         let settings = settings_of(after, bucket.as_ref());
         after.grid().partitions().any(|partition| {
@@ -113,10 +117,12 @@ pub(crate) fn replan(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option
     if down.is_empty() || has_same_owners(base, newest) || view.all_synced(newest) {
         return None;
     }
+
     let awaited = &view.movers(newest).all & &down;
     if awaited.is_empty() {
         return None;
     }
+
     let layout = hold_positions(base, change::repeat_newest(view.chain).ok()?, &down).ok()?;
     let freed = &awaited - &Movers::between(base, &layout, view.chain.removed_stores()).all;
     let names: Vec<String> = freed.iter().map(|store| view.chain.name(*store)).collect();

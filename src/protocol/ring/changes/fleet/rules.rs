@@ -113,6 +113,7 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
         };
         missing.iter().copied().filter(|store| is_majority(view.chain, |voter| has_seen(voter, store))).collect()
     };
+
     let overdue = agreed(&|absence| absence.duration >= seen.remove_after);
     let gone = agreed(&|absence| absence.is_gone);
     // A dead joiner holds up every other change, and has acknowledged no write alone.
@@ -120,16 +121,19 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
     let urgent = agreed(&|absence| {
         seen.is_urgent && absence.duration >= if absence.is_gone { URGENT_IF_GONE } else { URGENT_IF_SILENT }
     });
+
     let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).chain(&urgent).copied().collect();
     // The members of a cut region fall due one by one, and without the others no change could finish.
     if !due.is_empty() && seen.scope(view, missing, RemovalKind::Lossy).closes_nothing() {
         return Some(Removal { stores: due, kind: RemovalKind::Safe, scope: None });
     }
+
     // A stopping member that waited for these would fail to leave, and add its own data to the loss.
     let stores = &(&overdue | &urgent) & &gone;
     if stores.is_empty() {
         return None;
     }
+
     let scope = seen.scope(view, &stores, RemovalKind::Lossy);
     let kind = if scope.closes_nothing() { RemovalKind::Safe } else { RemovalKind::Lossy };
     Some(Removal { stores, kind, scope: Some(scope) })

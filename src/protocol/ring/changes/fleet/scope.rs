@@ -161,6 +161,7 @@ impl Casualties<'_> {
                 layouts.iter().filter(is_stored).any(|layout| self.is_at_risk(layout, partition, bucket))
             })
         };
+
         let default = at_risk(None);
         let mut buckets = BTreeMap::new();
         let with_own_counts = layouts.iter().flat_map(|layout| layout.buckets_with_own_counts());

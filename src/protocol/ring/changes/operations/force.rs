@@ -32,6 +32,7 @@ pub fn force(view: ChainView<'_>, facts: &PlanInputs<'_>, gone: &[String]) -> Re
     if left > deciders.len() / 2 {
         return Err(PlanError::MajorityLives { left, deciders: deciders.len() });
     }
+
     for member in newest.members().iter().filter(|member| !gone.contains(&member.store)) {
         if !is_up(view, facts, member.store) {
             return Err(PlanError::Unheard { name: member.name.clone() });
@@ -41,6 +42,7 @@ pub fn force(view: ChainView<'_>, facts: &PlanInputs<'_>, gone: &[String]) -> Re
             return Err(PlanError::Ahead { name: member.name.clone(), version, newest: newest.version() });
         }
     }
+
     // In a fleet, the operator's consent already accepts the loss.
     let next = change::skip(view.chain, &gone)?.into_forced(LossMark::Open)?;
     build_plan(view, facts, next, BTreeMap::new())

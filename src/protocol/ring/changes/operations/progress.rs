@@ -41,18 +41,21 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
         let followed = view.chain.get(version + 1).is_some_and(|next| is_follow_up(layout, next));
         return if followed { LayoutChangeStage::Done } else { LayoutChangeStage::Forgotten };
     }
+
     let complete = view.chain.live_from() == version || (version == newest.version() && view.is_complete());
     let follows = || match newest.version() - version {
         0 => matches!(follow_up(view.chain), Ok(Some(_))),
         1 => !view.is_complete() && is_follow_up(layout, newest),
         _ => false,
     };
+
     // A node can learn of the follow-up before it learns that the change has completed.
     let replaces = |pair: &&[Layout]| {
         !continues_change(&view.chain.live()[0], &pair[0], &pair[1]) && !is_follow_up(&pair[0], &pair[1])
     };
     let mut later = view.chain.live().windows(2).filter(|pair| pair[0].version() >= version);
     let replaced_by = later.find(replaces).map(|pair| pair[1].version());
+
     if !complete {
         replaced_by.map_or(LayoutChangeStage::Running, LayoutChangeStage::Superseded)
     } else if follows() {
@@ -71,6 +74,7 @@ pub fn steps(view: ChainView<'_>) -> (usize, usize) {
     if view.is_complete() {
         return (total, total);
     }
+
     let awaited = view.awaited_members(newest);
     let done = newest.members().iter().map(|member| {
         if !awaited.contains(&member.store) {

@@ -155,10 +155,12 @@ impl PlanImpact {
                 *gained = (gained.0 + 1, gained.1.zip(bytes(partition)).map(|(sum, more)| sum + more));
             }
         }
+
         let n = next.regions().chain(newest.regions()).map(|region| max_replicas_in(next, region)).max().unwrap_or(0);
         let (figures_before, figures_after) = placement_reports(newest, next);
         let copied = gains.values().map(|(count, _)| count).sum();
         let total = gains.values().try_fold(0u64, |sum, (_, bytes)| Some(sum + (*bytes)?));
+
         let mut members: Vec<MemberRow> = old_and_new_members(newest, next)
             .map(|member| {
                 let count = |counts: &BTreeMap<StoreId, usize>| counts.get(&member.store).copied().unwrap_or(0);
@@ -174,6 +176,7 @@ impl PlanImpact {
             })
             .collect();
         members.sort_by(|one, other| (&one.member.name, one.after).cmp(&(&other.member.name, other.after)));
+
         let moved = moved.into_iter().map(|((from, to), partitions)| PartitionMoves { from, to, partitions });
         Self {
             n,
@@ -220,6 +223,7 @@ pub fn bucket_changes(before: &Layout, after: &Layout) -> Vec<(Bucket, BucketCha
         if now.is_configured() && !previous.is_configured() {
             changes.push(BucketChange::Configured);
         }
+
         let from = format_replica_counts(previous);
         let to = format_replica_counts(now);
         if from != to {
@@ -296,6 +300,7 @@ fn transitions_of(
         }
         (None, None) => return Vec::new(),
     };
+
     let mut changes = Vec::new();
     match (old.weight, new.weight) {
         (from, to) if from == to => {}
@@ -324,6 +329,7 @@ fn zone_rows(
         let colocated = layout.members().iter().filter(|member| place(member) == *at);
         colocated.filter_map(|member| counts.get(&member.store)).sum()
     };
+
     let row = |at: (String, String)| ZoneRow {
         members: next.members().iter().filter(|member| place(member) == at && member.weight > 0).count(),
         before: sum(newest, &at, before),

@@ -50,10 +50,12 @@ impl Placement<'_> {
         if self.old.iter().all(|owner| *owner == FREE) {
             return;
         }
+
         let mut owned = vec![vec![Vec::new(); self.shape.len()]; self.width];
         for (index, owner) in self.lists.iter().enumerate() {
             owned[index % self.width][*owner].push(index / self.width);
         }
+
         let perturbations = if self.shape.len() * self.lists.len() <= MAX_PERTURBED_SIZE { PERTURBATIONS } else { 0 };
         for perturbation in 0..=perturbations {
             while !self.has_minimal_moves() && self.sweep(Sweep::UndoMoves, &mut owned) {}
@@ -80,6 +82,7 @@ impl Placement<'_> {
                     }
                 }
             }
+
             let lack: usize =
                 self.bounds[n].iter().zip(previous).map(|((min, _), previous)| min.saturating_sub(previous)).sum();
             moved <= lost.max(lack)
@@ -119,6 +122,7 @@ impl Placement<'_> {
             }
             max_cost = 0;
         }
+
         for incoming in recipients {
             let step = Step { partition, outgoing, incoming };
             if self.move_delta(step, &span) <= max_cost
@@ -189,6 +193,7 @@ impl Placement<'_> {
                     queue.push_back(member);
                 }
             }
+
             for partition in &owned[outgoing] {
                 if reached[to].is_some() {
                     return Some(self.reconstruct_path(from, to, &reached));
@@ -198,6 +203,7 @@ impl Placement<'_> {
                     let step = step(incoming);
                     self.move_delta(step, span) <= 0 && self.allowed(step, span)
                 };
+
                 // A former owner's slot can go at no cost only to another former owner.
                 let moved =
                     span.end == self.width && !self.old[partition * self.width..][..=span.start].contains(&outgoing);
