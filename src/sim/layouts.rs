@@ -545,7 +545,7 @@ impl Churn {
         let gone = BTreeSet::from([member.store]);
         let removed = self.propose(Some(machine), |snapshot| {
             let lost = data_loss_risks(&snapshot.chain, &gone, &BTreeSet::new(), &[]);
-            change::skip(&snapshot.chain, &gone).ok().filter(|_| lost.is_empty())
+            if lost.is_empty() { change::skip(&snapshot.chain, &gone).ok() } else { None }
         });
         let removed = removed.await;
         // Restart the node if removal failed, and sometimes even if it succeeded. The node must discover which.

@@ -201,8 +201,7 @@ impl SimStats {
             ("directory rollbacks", self.rolled_back),
             ("rollback proofs", self.rollbacks),
         ];
-        let counted = often.into_iter().chain(rare.into_iter().filter(|_| seeds >= 200));
-        counted.filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        if seeds >= 200 { never_seen(often.into_iter().chain(rare)) } else { never_seen(often) }
     }
 
     /// Lists the events expected in the `Everything` scenario that never occurred.
@@ -218,7 +217,7 @@ impl SimStats {
             ("collected tombstones", self.collected),
             ("pruned entries", self.retired),
         ];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected with sloppy quorums that never occurred.
@@ -230,7 +229,7 @@ impl SimStats {
             ("sloppy reads", self.sloppy_reads),
             ("replayed hints", self.hints_replayed),
         ];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected with client sessions that never occurred.
@@ -238,7 +237,7 @@ impl SimStats {
     pub fn missing_session_events(&self) -> Vec<&'static str> {
         let counted =
             [("widened reads", self.widened), ("unmet floors", self.unmet), ("forwarded requests", self.handovers)];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected in ordinary runs that never occurred.
@@ -265,8 +264,13 @@ impl SimStats {
         ];
         let forced = rare::PATHS.iter().map(|(name, _)| *name).chain([rare::LAG]);
         let forced = forced.map(|name| (name, self.forced.get(name).copied().unwrap_or(0)));
-        counted.into_iter().chain(forced).filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted.into_iter().chain(forced))
     }
+}
+
+/// Returns the names of the events whose count is zero.
+fn never_seen(counts: impl IntoIterator<Item = (&'static str, u64)>) -> Vec<&'static str> {
+    counts.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
 }
 
 impl fmt::Display for SimStats {

@@ -262,7 +262,10 @@ impl Runner {
     }
 
     fn bucket_of(&self, key: &str) -> &Bucket {
-        self.latest.as_ref().filter(|_| key.starts_with(LWW_KEY_PREFIX)).unwrap_or(&self.bucket)
+        match &self.latest {
+            Some(latest) if key.starts_with(LWW_KEY_PREFIX) => latest,
+            _ => &self.bucket,
+        }
     }
 
     /// Returns the keys that appear in the history so far.
@@ -300,7 +303,7 @@ impl Runner {
         let op = self.recorder.invoke(self.now(), invoke);
         // Final reads specify the exact number of remaining owners.
         let r = if last { Level::Count(step.r) } else { self.level(step.r) };
-        let floor = memory.floors.get(&step.key).filter(|_| self.sessions).cloned();
+        let floor = if self.sessions { memory.floors.get(&step.key).cloned() } else { None };
         // Final reads are strict, because the data must have reached its owners.
         let options =
             ReadOptions { r, timeout: self.timeout, sloppy: self.sloppy && !last, floor, ..ReadOptions::default() };
@@ -339,7 +342,7 @@ impl Runner {
         let w = if self.sloppy && step.w == 1 { Level::Any } else { self.level(step.w) };
         let timeout = self.timeout;
         let sloppy = self.sloppy;
-        let floor = memory.floors.get(&step.key).filter(|_| self.sessions).cloned();
+        let floor = if self.sessions { memory.floors.get(&step.key).cloned() } else { None };
         let options = WriteOptions { w, timeout, context: token, sloppy, floor, ..WriteOptions::default() };
         let requested_id = id.clone();
         let result = self
@@ -381,7 +384,7 @@ impl Runner {
         let seen = self.decode.floor(id, &answer.floor);
         let newest = seen.as_ref().and_then(|seen| seen.iter().max_by_key(|dot| dot.stamp));
         Answered {
-            dot: newest.filter(|_| !answer.replayed),
+            dot: if answer.replayed { None } else { newest },
             context: answer.context.as_ref().and_then(|token| self.decode.context(id, token)),
             seen,
             shown: answer.siblings.as_deref().map(shown).unwrap_or_default(),

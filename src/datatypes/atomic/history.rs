@@ -183,7 +183,7 @@ fn decode_request(from: &mut Bytes) -> Result<RequestRecord, UnreadableHistory> 
     let version = Version(from.try_get_u128()?);
     let rejection = from.try_get_u8()?;
     let flags = from.try_get_u8()?;
-    let expires_at = (flags & EXPIRES != 0).then(|| from.try_get_u64()).transpose()?.map(Wall);
+    let expires_at = if flags & EXPIRES != 0 { Some(Wall(from.try_get_u64()?)) } else { None };
     let output_len = usize::from(from.try_get_u8()?);
     if output_len > from.remaining() {
         return Err(UnreadableHistory);

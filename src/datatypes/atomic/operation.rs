@@ -105,7 +105,7 @@ impl Applied {
 
     /// Returns the lock that kept the operation from being applied.
     pub(crate) fn blocker(&self) -> Option<&Lock> {
-        self.lock.as_deref().filter(|_| self.output == Err(Rejection::Locked))
+        if self.output == Err(Rejection::Locked) { self.lock.as_deref() } else { None }
     }
 }
 

@@ -99,11 +99,12 @@ impl Register {
         let operations: Vec<_> = operations.into_iter().collect();
         let mut results: Vec<Applied> = Vec::new();
         for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
-            let shared = (group.len() > 1).then(|| self.execute_together(group, moment, pages)).flatten();
-            match shared {
-                Some(shared) => results.extend(shared),
-                None => results
-                    .extend(group.iter().map(|(operation, route)| self.execute(operation, *route, moment, pages))),
+            if group.len() > 1
+                && let Some(shared) = self.execute_together(group, moment, pages)
+            {
+                results.extend(shared);
+            } else {
+                results.extend(group.iter().map(|(operation, route)| self.execute(operation, *route, moment, pages)));
             }
         }
         // One caller is enough to flush a small backlog.
@@ -170,8 +171,11 @@ impl Register {
     /// Executes Redis programs as one change. Returns `None` if each has to run alone.
     fn execute_together(&mut self, group: &[(&Operation, u16)], moment: Moment, pages: &Pages) -> Option<Vec<Applied>> {
         self.expire(moment);
-        let operations: Vec<_> =
-            self.lock.is_none().then(|| group.iter().map(|(operation, _)| *operation).collect())?;
+        if self.lock.is_some() {
+            return None;
+        }
+
+        let operations: Vec<_> = group.iter().map(|(operation, _)| *operation).collect();
         let (change, outputs) = Operation::apply_together(&operations, self.entry.as_ref(), moment.now, pages)?;
         self.change(change, self.next_version(moment), moment.now);
         Some(outputs.into_iter().map(|output| self.result(Ok(output))).collect())
@@ -201,11 +205,13 @@ impl Register {
             output
         });
         let applied = self.result(output);
-        if let Some(request) = operation.idempotency.filter(|_| applied.blocker().is_none()) {
+        if let Some(request) = operation.idempotency
+            && applied.blocker().is_none()
+        {
             let at = if moment.is_time_known { moment.now } else { UNDATED };
             self.history.add_request(RequestRecord { request, route, at, applied: applied.clone() });
         }
-        let entry = operation.returns_entry(self.version).then(|| self.entry.clone()).flatten();
+        let entry = if operation.returns_entry(self.version) { self.entry.clone() } else { None };
         Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }
     }
 

@@ -24,7 +24,11 @@ impl Sequence {
 
     /// Returns the position at which a scan continues. If the cursor's key cannot be found, the scan starts again.
     pub(crate) fn position_of_cursor(&self, cursor: u64) -> usize {
-        let Some(stored) = self.stored.as_ref().filter(|_| cursor != 0) else { return 0 };
+        if cursor == 0 {
+            return 0;
+        }
+
+        let Some(stored) = &self.stored else { return 0 };
         if let Some(key) = stored.pages.recall_cursor((stored.tree, cursor)) {
             return self.rank(&key);
         }

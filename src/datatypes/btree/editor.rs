@@ -228,6 +228,6 @@ fn divide<T>(entries: Vec<T>, size: fn(&T) -> usize, min_len: usize, max_bytes: 
             bytes += next;
         }
         left -= bytes;
-        (len > 0).then(|| entries.by_ref().take(len).collect())
+        if len > 0 { Some(entries.by_ref().take(len).collect()) } else { None }
     })
 }

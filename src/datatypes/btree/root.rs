@@ -56,7 +56,9 @@ impl Part {
         let later = self.splices.split_off(count);
         let before = self.stored_count();
         // Going backwards keeps the positions of the earlier splices valid.
-        while let Some(splice) = self.splices.last_mut().filter(|_| editor.cost() < limit) {
+        while let Some(splice) = self.splices.last_mut()
+            && editor.cost() < limit
+        {
             editor.step(&mut self.top, splice);
             self.splices.pop_if(|splice| splice.is_empty());
         }

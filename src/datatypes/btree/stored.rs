@@ -109,7 +109,7 @@ impl StoredTree {
             return child.bytes;
         }
         let overlaps = child.height > 0 && range.start < end && start < range.end;
-        let page = overlaps.then(|| self.page(child)).flatten();
+        let page = if overlaps { self.page(child) } else { None };
         let Some(Content::Branch(children)) = page.as_ref().map(|page| &page.content) else { return 0 };
         let bytes_of = |child: &Child| {
             start += child.count;

@@ -6,7 +6,7 @@ const MAX_FLOAT_LEN: usize = 5 * 1024;
 /// Parses an integer in canonical form: without white space, a plus sign or leading zeros.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
     let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]) && text.len() <= 20;
-    is_canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok())?
+    if is_canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
 /// Parses a decimal number or an infinity. A number beyond the range of a double becomes zero or infinite.

@@ -64,7 +64,8 @@ pub(crate) fn needs_other_keys(output: &[u8]) -> bool {
 pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
     let first_error = output.strip_prefix(b"-")?;
     let mut limits = [CommandError::ReplyTooLarge, CommandError::TooManySteps].into_iter();
-    limits.find(|limit| first_error.starts_with(limit.to_string().as_bytes())).filter(|_| is_cancelled(output))
+    let limit = limits.find(|limit| first_error.starts_with(limit.to_string().as_bytes()))?;
+    is_cancelled(output).then_some(limit)
 }
 
 /// Returns whether every reply is the same error, which says that nothing was changed. A script can return such a text, so
@@ -170,7 +171,8 @@ impl Program {
             return Some((Change::Keep, vec![OTHER_KEYS.into(); programs.len()]));
         }
         let outputs = outputs.into_iter().collect::<Result<_, _>>().ok()?;
-        Some((slot.into_change().ok().filter(|_| !pages.is_incomplete())?, outputs))
+        let change = slot.into_change().ok()?;
+        if pages.is_incomplete() { None } else { Some((change, outputs)) }
     }
 
     /// Computes the changes and the output on any keys, and ignores `watched`. `read` is called once for each key.
@@ -220,7 +222,9 @@ impl Program {
             if self.room.is_some_and(|room| (dropped + output.len()) as u64 > room) {
                 dropped += output.len();
                 output.clear();
-            } else if let Some(room) = self.room.filter(|_| output.len() > LARGE_OUTPUT_BYTES) {
+            } else if let Some(room) = self.room
+                && output.len() > LARGE_OUTPUT_BYTES
+            {
                 output.reserve_exact((room as usize).min(slot.max_output()).saturating_sub(output.len()));
             }
         }

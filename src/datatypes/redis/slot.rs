@@ -200,7 +200,9 @@ impl<'a> Slot<'a> {
     /// Returns the value with its attributes, for another key to take over.
     pub(super) fn export(&mut self) -> Outcome<Option<Entry>> {
         let Some(mut entry) = self.copy.entry.clone() else { return Ok(None) };
-        if let Some(collection) = self.copy.collection.as_ref().filter(|_| self.copy.unedited_len.is_some()) {
+        if let Some(collection) = &self.copy.collection
+            && self.copy.unedited_len.is_some()
+        {
             let too_large = "this request has added more than the bucket's max_value to the collection";
             collection.store(&mut entry, self.max_value).map_err(|_| CommandError::Invalid(too_large))?;
         }
@@ -352,8 +354,10 @@ impl<'a> Slot<'a> {
         if pieces.is_some() && self.lacks_pages() {
             self.budget.restrict(STEPS_WITHOUT_PAGES);
         }
-        let string =
-            self.copy.entry.as_ref().filter(|_| is_linear).map_or(0, |entry| entry.value.len() / BYTES_PER_STEP);
+        let string = match &self.copy.entry {
+            Some(entry) if is_linear => entry.value.len() / BYTES_PER_STEP,
+            _ => 0,
+        };
         self.spend(pieces.map_or(string, |pieces| pieces / PIECES_PER_STEP).max(1))
     }
 
@@ -407,7 +411,9 @@ impl KeyCopy<'_> {
             return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
         };
         let mut max_len = max_value;
-        if let Some(collection) = self.collection.filter(|_| self.unedited_len.is_some()) {
+        if let Some(collection) = self.collection
+            && self.unedited_len.is_some()
+        {
             collection.store(&mut entry, max_value)?;
             if entry.value.len() as u64 > max_value && tree_of(&entry).is_none() {
                 max_len = collection.max_json(max_value);

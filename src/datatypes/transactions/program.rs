@@ -69,7 +69,7 @@ impl BoundProgram<'_> {
                 (Ok(id), Change::Put(entry)) => {
                     // A root can be new or renamed, and the sweeper looks for it at the key that the head names.
                     let has_moved = paged::tree_of(&entry) != view.get(&id).and_then(paged::tree_of);
-                    if let Some(root) = has_moved.then(|| paged::root_of(&entry)).flatten() {
+                    if has_moved && let Some(root) = paged::root_of(&entry) {
                         view.overwrite(
                             root.tree.head(self.bucket),
                             Some(Head::new(Some(id.key.clone()), &root).encode()),

@@ -13,7 +13,7 @@ fn entry(len: usize) -> Option<Entry> {
 }
 
 fn state(version: u128, gc_epoch: u64) -> KeyState {
-    KeyState { entry: entry(1).filter(|_| version > 0), version: Version(version), gc_epoch }
+    KeyState { entry: if version > 0 { entry(1) } else { None }, version: Version(version), gc_epoch }
 }
 
 /// Returns the next step other than a run, for a body that copies `from` to `to`.
@@ -98,7 +98,8 @@ fn count_runs(script: &str, declares: bool, can_fetch: bool) -> (bytes::Bytes, u
         let entry = number.map(|number| Entry { value: (number + 1).to_string().into(), ..Entry::default() });
         KeyState { version: Version(entry.is_some().into()), entry, gc_epoch: 0 }
     };
-    let keys = Vec::from_iter((1..=1000).filter(|_| declares).map(|number| format!("k{number}")));
+    let declared = if declares { 1000 } else { 0 };
+    let keys = Vec::from_iter((1..=declared).map(|number| format!("k{number}")));
     let args = ["EVAL".to_owned(), script.to_owned(), keys.len().to_string()].into_iter().chain(keys);
     let bound = BoundProgram {
         program: Program::single(args.map(Into::into).collect(), Protocol::Resp2, 0),

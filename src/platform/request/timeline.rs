@@ -103,7 +103,9 @@ fn calls_by_node(steps: &[RecordedStep], me: StoreId, began: Mono, decided: Opti
         recorder.sent(step.began, peer, false);
         if let Some((at, result)) = step.ended {
             recorder.answered(at, peer, result, None);
-            answered.extend((result == ReplicaResult::Acked).then_some(peer));
+            if result == ReplicaResult::Acked {
+                answered.push(peer);
+            }
         }
     }
     let Some(ended) = decided else { return recorder };

@@ -22,7 +22,11 @@ impl Expiry {
 
     /// Parses a time in UTC, such as `2030-01-31T12:00:00Z`.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let time = text.is_ascii().then(|| humantime::parse_rfc3339(text))?.ok()?;
+        if !text.is_ascii() {
+            return None;
+        }
+
+        let time = humantime::parse_rfc3339(text).ok()?;
         Self::from_unix_seconds(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
     }
 

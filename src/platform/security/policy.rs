@@ -49,7 +49,7 @@ impl Policy {
         let tokens = access.tokens_file.as_deref().map(Tokens::load).transpose();
         Ok(Self {
             #[cfg(feature = "tls")]
-            tls: tls.is_enabled().then(|| Identity::load(tls, peer_address)).transpose()?,
+            tls: if tls.is_enabled() { Some(Identity::load(tls, peer_address)?) } else { None },
             tls_mode: tls.is_enabled().then_some(tls.mode),
             tokens: tokens.map_err(|error| InvalidSetting::new(TOKENS_FILE, error))?,
             origins: access.origins()?,

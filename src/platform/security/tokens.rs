@@ -65,7 +65,7 @@ impl FromStr for BucketPattern {
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let valid = text == "*" || Bucket::new(text.strip_suffix('*').unwrap_or(text)).is_ok();
-        valid.then(|| Self(text.to_owned())).ok_or(TokenError::Pattern)
+        if valid { Ok(Self(text.to_owned())) } else { Err(TokenError::Pattern) }
     }
 }
 
@@ -143,10 +143,10 @@ pub(crate) struct Token {
 impl Token {
     pub(crate) fn new(name: &str, hash: blake3::Hash, grants: BTreeSet<Grant>) -> Result<Self, TokenError> {
         let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
-        let valid = plain && (1..=MAX_NAME_BYTES).contains(&name.len());
-        valid
-            .then(|| Self { name: name.to_owned(), hash, grants, max_rate: None, expiry: None })
-            .ok_or(TokenError::Name)
+        if !plain || !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            return Err(TokenError::Name);
+        }
+        Ok(Self { name: name.to_owned(), hash, grants, max_rate: None, expiry: None })
     }
 
     pub(crate) fn with_max_rate(self, max_rate: Option<NonZeroU64>) -> Self {

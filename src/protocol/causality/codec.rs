@@ -209,7 +209,8 @@ pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
                 last = last.max(payload.expires_at);
             }
         }
-        siblings.push(SiblingHead { dot, is_tombstone, expires_at: last.filter(|_| !never) });
+        let expires_at = if never { None } else { last };
+        siblings.push(SiblingHead { dot, is_tombstone, expires_at });
     }
 
     Ok(RecordHead { horizon, context, siblings })

@@ -255,11 +255,13 @@ impl Object {
             !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
         };
         let gone = |sibling: &Sibling| sibling.payloads.iter().all(gone);
-        (self.siblings.iter().any(gone) && !self.is_register()).then(|| {
-            let mut left = self.clone();
-            left.siblings.retain(|sibling| !gone(sibling));
-            left
-        })
+        if !self.siblings.iter().any(gone) || self.is_register() {
+            return None;
+        }
+
+        let mut left = self.clone();
+        left.siblings.retain(|sibling| !gone(sibling));
+        Some(left)
     }
 
     /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
@@ -353,11 +355,13 @@ impl Object {
     /// are never merged, so siblings from before a bucket became `lww` stay on disk until the next write.
     #[must_use]
     pub fn resolved_by_lww(&self, rules: &MergeRules) -> Option<Self> {
-        (rules.last_write_wins && self.siblings.len() > 1).then(|| {
-            let mut settled = self.clone();
-            settled.apply_rules(rules);
-            settled
-        })
+        if !rules.last_write_wins || self.siblings.len() <= 1 {
+            return None;
+        }
+
+        let mut resolved = self.clone();
+        resolved.apply_rules(rules);
+        Some(resolved)
     }
 
     /// Drops the siblings that lose by rank or last-write-wins, and trims the recent request IDs. Runs after every write

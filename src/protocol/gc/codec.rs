@@ -64,7 +64,10 @@ impl GcState {
         if version != VERSION {
             return Err(GcStateError::Version(version));
         }
-        read_state(&mut bytes).filter(|_| bytes.is_empty()).ok_or(GcStateError::Malformed)
+        match read_state(&mut bytes) {
+            Some(state) if bytes.is_empty() => Ok(state),
+            _ => Err(GcStateError::Malformed),
+        }
     }
 }
 

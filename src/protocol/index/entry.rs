@@ -28,7 +28,7 @@ impl EntryCodec {
         Self {
             paths: spec.fields.iter().map(|field| path_of(field)).collect(),
             version,
-            delimiter: delimiter.filter(|_| spec.scope == IndexScope::Group),
+            delimiter: if spec.scope == IndexScope::Group { delimiter } else { None },
         }
     }
 

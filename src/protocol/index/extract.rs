@@ -157,7 +157,9 @@ fn json_of<'a>(value: &'a [u8], content_type: Option<&str>) -> Option<&'a str> {
 
 fn visit<'a, V: Visitor<'a>>(json: &'a str, visitor: V) -> Option<V::Value> {
     let mut parser = serde_json::Deserializer::from_str(json);
-    parser.deserialize_any(visitor).ok().filter(|_| parser.end().is_ok())
+    let value = parser.deserialize_any(visitor).ok()?;
+    parser.end().ok()?;
+    Some(value)
 }
 
 /// A visitor that calls a function with the position and JSON of each element.

@@ -135,7 +135,9 @@ impl<'a> Term<'a> {
 pub(super) fn encode_text(text: &str, out: &mut Vec<u8>) {
     for byte in text.bytes().take(CUT) {
         out.push(byte);
-        out.extend((byte == 0).then_some(ESCAPED_ZERO));
+        if byte == 0 {
+            out.push(ESCAPED_ZERO);
+        }
     }
 }
 

@@ -217,13 +217,13 @@ impl GossipView {
         let mut missing = Vec::new();
         let mut wants = Vec::new();
         let mut events = Vec::new();
+        let unlisted = |node, entry| {
+            if digest.scope.has(node) { self.missing_state(node, entry, DigestEntry::unknown(node), now) } else { None }
+        };
         let mut mine = self.states.iter().peekable();
         for known in theirs {
             while let Some((node, entry)) = mine.next_if(|(node, _)| **node < known.node) {
-                missing.extend(
-                    self.missing_state(*node, entry, DigestEntry::unknown(*node), now)
-                        .filter(|_| digest.scope.has(*node)),
-                );
+                missing.extend(unlisted(*node, entry));
             }
 
             let entry = mine.next_if(|(node, _)| **node == known.node).map(|(_, entry)| entry);
@@ -233,7 +233,9 @@ impl GossipView {
 
             let position =
                 entry.map_or(DigestEntry::unknown(known.node), |entry| DigestEntry::of(known.node, &entry.state));
-            if let Some(entry) = entry.filter(|_| position.position() > known.position()) {
+            if let Some(entry) = entry
+                && position.position() > known.position()
+            {
                 missing.extend(self.missing_state(known.node, entry, known, now));
             } else if position.position() < known.position() && known.node != self.me && !self.is_removed(known.node) {
                 wants.push(position);
@@ -241,9 +243,7 @@ impl GossipView {
         }
 
         for (node, entry) in mine {
-            missing.extend(
-                self.missing_state(*node, entry, DigestEntry::unknown(*node), now).filter(|_| digest.scope.has(*node)),
-            );
+            missing.extend(unlisted(*node, entry));
         }
 
         let delta = pack_delta(missing, self.removed_for(digest.removed, random), random);
@@ -300,11 +300,12 @@ impl GossipView {
 
         // Ignore a delta that would leave a gap. A later exchange resends from the local version.
         let state = match known {
-            Some((before, version)) if before == run => (delta.base <= version).then(|| self.get(node).cloned()),
-            Some((before, _)) if before > run => None,
-            _ => (delta.base == 0).then(|| Some(GossipState::new(run))),
+            Some((before, version)) if before == run && delta.base <= version => self.get(node).cloned(),
+            Some((before, _)) if before >= run => None,
+            _ if delta.base == 0 => Some(GossipState::new(run)),
+            _ => None,
         };
-        let Some(mut state) = state.flatten() else { return };
+        let Some(mut state) = state else { return };
 
         if !state.apply_changes(&delta.entries) {
             events.push(GossipEvent::Malformed(node));

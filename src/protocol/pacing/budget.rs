@@ -79,7 +79,7 @@ mod tests {
         fn unused_credit_is_capped_at_the_reserve(reserve in 1u32..20, quiet in 0u32..10_000) {
             let mut budget = Budget::new(100, reserve);
             (0..quiet).for_each(|_| budget.deposit());
-            prop_assert_eq!((0..100).filter(|_| budget.spend()).count(), reserve as usize);
+            prop_assert_eq!((0..100).map(|_| u32::from(budget.spend())).sum::<u32>(), reserve);
         }
     }
 }

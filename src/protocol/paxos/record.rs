@@ -64,7 +64,10 @@ impl Record {
         if format != FORMAT {
             return Err(RecordError::Format(format));
         }
-        read(&mut bytes).filter(|_| bytes.is_empty()).ok_or(RecordError::Malformed)
+        match read(&mut bytes) {
+            Some(record) if bytes.is_empty() => Ok(record),
+            _ => Err(RecordError::Malformed),
+        }
     }
 }
 

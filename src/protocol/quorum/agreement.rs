@@ -48,7 +48,7 @@ impl<'a> SimpleQuorum<'a> {
 
         let siblings = object.siblings().len();
         let object = resolved(Arc::new(object), rules);
-        let digest = Some(digest).filter(|_| object.siblings().len() == siblings);
+        let digest = (object.siblings().len() == siblings).then_some(digest);
         (QuorumRead { object: Some(object), counted, divergent: false }, digest)
     }
 }

@@ -179,7 +179,7 @@ impl Recorder {
     /// Records a replica's response or failure, replacing any earlier one. A response after the decision remains listed
     /// as late.
     pub fn answered(&mut self, now: Mono, id: StoreId, result: ReplicaResult, stored: Option<&Object>) {
-        let stored = stored.filter(|_| self.records_versions);
+        let stored = if self.records_versions { stored } else { None };
         let row = self.row(id);
         row.answered = Some(now);
         row.result = Some(result);

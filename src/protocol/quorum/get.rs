@@ -255,9 +255,9 @@ impl GetCore {
 
         let digest = if let ReplicaReply::Record(_, digest) = reply { Some(digest) } else { None };
         let (vote, result) = match reply {
-            ReplicaReply::Same => match self.base.as_ref().filter(|_| conditional) {
-                Some((base, _)) => (Ok(Some(base.clone())), ReplicaResult::Same),
-                None => (Err(NoVote::Failed), ReplicaResult::Error),
+            ReplicaReply::Same => match &self.base {
+                Some((base, _)) if conditional => (Ok(Some(base.clone())), ReplicaResult::Same),
+                _ => (Err(NoVote::Failed), ReplicaResult::Error),
             },
             ReplicaReply::Object(object) | ReplicaReply::Record(object, _) if !object.is_empty() => {
                 (Ok(Some(Arc::new(object))), ReplicaResult::Value)
@@ -513,7 +513,9 @@ impl GetCore {
                 self.query(index, now, false, actions);
             }
         }
-        if let (true, Some(recorder)) = (self.widened, &mut self.recorder) {
+        if self.widened
+            && let Some(recorder) = &mut self.recorder
+        {
             recorder.widened();
         }
 
@@ -593,7 +595,11 @@ impl GetCore {
 
     /// Sends background repairs to all stale replicas that responded. Runs after the decision.
     fn repair_in_background(&mut self, actions: &mut Vec<GetAction>) {
-        let Some(known) = self.merged.clone().filter(|_| self.repair != Repair::Off) else { return };
+        if self.repair == Repair::Off {
+            return;
+        }
+
+        let Some(known) = self.merged.clone() else { return };
         for index in 0..self.members.len() {
             if self.members[index].is_stale(&known, &self.rules) {
                 self.send_repair(index, &known, false, actions);

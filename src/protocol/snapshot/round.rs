@@ -144,8 +144,9 @@ impl SnapshotParticipant {
 
     /// Lets transactions start again by failing the round, which then cannot complete.
     pub(crate) fn end_pause(&mut self, reason: &str) {
-        let is_paused = self.pauses_transactions();
-        if let Some(at) = self.0.as_mut().filter(|_| is_paused) {
+        if self.pauses_transactions()
+            && let Some(at) = &mut self.0
+        {
             at.step_result = Some(Err(reason.to_owned()));
         }
     }

@@ -74,7 +74,10 @@ pub(crate) fn precise_duration(text: &str) -> Result<Duration, ParseError> {
 /// Parses one number and its unit. Rejects `M`, which can mean minutes or months.
 fn duration_term(term: &[u8]) -> Option<Duration> {
     let (number, unit) = split_unit(std::str::from_utf8(term).ok()?)?;
-    humantime::parse_duration(&format!("{number}{}", unit.to_ascii_lowercase())).ok().filter(|_| unit != "M")
+    if unit == "M" {
+        return None;
+    }
+    humantime::parse_duration(&format!("{number}{}", unit.to_ascii_lowercase())).ok()
 }
 
 /// Parses a duration in which a bare number means seconds, as it does in the TTLs of Redis and Cassandra.

@@ -102,7 +102,9 @@ impl ListRange {
         let mut position = Vec::with_capacity(key.len() + 2);
         for run in key.split_inclusive(|byte| *byte == 0) {
             position.extend(run.iter().map(|byte| !byte));
-            position.extend(run.ends_with(&[0]).then_some(ZERO));
+            if run.ends_with(&[0]) {
+                position.push(ZERO);
+            }
         }
         position.extend([u8::MAX, END]);
         position.into()

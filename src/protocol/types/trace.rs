@@ -144,9 +144,13 @@ impl TraceId {
         let parent = &known[36..52];
         let flags = &known[53..55];
         let parted = known[35] == b'-' && known[52] == b'-';
+        if !ends || !parted {
+            return None;
+        }
+
         let parent = NonZeroU64::new(hex(parent)? as u64)?;
         let is_sampled = hex(flags)? & 1 == 1;
-        Some(Self::from_bits(hex(trace)?)?.with_span(Some(parent), is_sampled)).filter(|_| ends && parted)
+        Some(Self::from_bits(hex(trace)?)?.with_span(Some(parent), is_sampled))
     }
 }
 

@@ -155,13 +155,14 @@ pub fn restore_collected_dots(lines: &[Line], linger: Duration, lww: Option<&str
                         all
                     });
                     object.deletes.push((line.at, including_own));
-                    object.open.extend(op.dot.is_none().then_some(line.at));
+                    if op.dot.is_none() {
+                        object.open.push(line.at);
+                    }
                 }
             }
             Event::Ok(answered) => {
-                let reported: Vec<VersionVector> =
-                    answered.context.iter().chain(answered.seen.iter().filter(|_| op.is_write())).cloned().collect();
-                let seen = answered.seen.iter_mut().filter(|_| op.is_write());
+                let seen = if op.is_write() { answered.seen.as_mut() } else { None };
+                let reported: Vec<VersionVector> = answered.context.iter().chain(seen.as_deref()).cloned().collect();
                 for vector in answered.context.iter_mut().chain(seen) {
                     past.add_superseded(vector);
                     object.add_collected_dots(vector, line.at, linger, &digested, name, &before);

@@ -61,7 +61,11 @@ struct RollbackFilter<'a> {
 
 impl RollbackFilter<'_> {
     fn explains(&self, violation: &Violation) -> bool {
-        let Some(read) = violation.op.filter(|_| READ_RULES.contains(&violation.rule)) else { return false };
+        if !READ_RULES.contains(&violation.rule) {
+            return false;
+        }
+
+        let Some(read) = violation.op else { return false };
         let (Some(op), Some(&(began, _))) = (self.digested.ops.get(&read), self.ends.get(&read)) else { return false };
         let Some(context) = op.answered().and_then(|answered| answered.context.as_ref()) else { return false };
         let ended = |window: &&RollbackWindow| window.noticed.is_none_or(|noticed| began < noticed);

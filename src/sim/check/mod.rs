@@ -172,11 +172,8 @@ impl<'a> IndexedHistory<'a> {
     }
 
     fn attribute_dots(&mut self, values: &BTreeMap<(Name<'a>, &'a str), u64>) {
-        let reported: Vec<(u64, Dot)> = self
-            .ops
-            .values()
-            .filter_map(|op| op.is_write().then(|| op.answered()?.dot.map(|dot| (op.id, dot)))?)
-            .collect();
+        let reported: Vec<(u64, Dot)> =
+            self.ops.values().filter(|op| op.is_write()).filter_map(|op| Some((op.id, op.answered()?.dot?))).collect();
         reported.into_iter().for_each(|(op, dot)| self.attribute_dot(op, dot, op));
         for op in self.ops.values() {
             if op.invoke.verb == Verb::Delete && op.attempted() && op.dot.is_none() {

@@ -112,7 +112,10 @@ impl Opened {
         // An import starts from one element as JSON, which must be able to get pages.
         let max_json = max_value.min(MAX_CONVERTED_BYTES as u64);
         let is_paged = self.sequences().iter().any(|sequence| sequence.is_paged());
-        if let Some(json) = (!is_paged).then(|| self.collection.encode()).filter(|json| json.len() as u64 <= max_json) {
+        if !is_paged
+            && let json = self.collection.encode()
+            && json.len() as u64 <= max_json
+        {
             set_json(entry, self.collection.value_type(), json);
             return Ok(());
         }

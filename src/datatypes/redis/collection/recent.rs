@@ -23,8 +23,12 @@ fn recent() -> MutexGuard<'static, VecDeque<(Bytes, Collection)>> {
 }
 
 pub(super) fn find(value_type: ValueType, json: &[u8]) -> Option<Collection> {
+    if json.len() < MIN_BYTES {
+        return None;
+    }
+
     let is_match = |(known, collection): &&(Bytes, Collection)| collection.value_type() == value_type && known == json;
-    (json.len() >= MIN_BYTES).then(|| recent().iter().find(is_match).map(|(_, collection)| collection.clone()))?
+    recent().iter().find(is_match).map(|(_, collection)| collection.clone())
 }
 
 /// Keeps a collection that has no pages.

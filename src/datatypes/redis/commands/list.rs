@@ -119,7 +119,9 @@ fn search(slot: &mut Slot<'_>, wanted: &Bytes, end: End, max_len: usize, count: 
             break;
         };
         steps += 1 + if item.value.len() == wanted.len() { wanted.len() / BYTES_PER_STEP } else { 0 };
-        found.extend((item.value == wanted).then_some(position));
+        if item.value == wanted {
+            found.push(position);
+        }
     }
     slot.spend(steps).map(|()| found)
 }

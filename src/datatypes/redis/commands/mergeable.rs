@@ -55,10 +55,14 @@ impl Merging {
 pub(crate) fn to_redis_type(data_type: DataType, entry: Entry) -> Option<Entry> {
     let (value_type, value) = match data_type {
         DataType::Counter => (ValueType::String, entry.value),
-        DataType::Set => (ValueType::Set, Some(entry.value).filter(|json| json != "[]")?),
+        DataType::Set if entry.value == "[]" => return None,
+        DataType::Set => (ValueType::Set, entry.value),
         DataType::Map => {
             let hash: Hash = fields(&entry.value).into_iter().map(|(name, json)| (name.into(), text(json))).collect();
-            (ValueType::Hash, (!hash.is_empty()).then(|| Collection::Hash(hash).encode())?)
+            if hash.is_empty() {
+                return None;
+            }
+            (ValueType::Hash, Collection::Hash(hash).encode())
         }
     };
     Some(Entry { value, content_type: value_type.content_type().map(str::to_owned), ..entry })

@@ -108,7 +108,7 @@ fn store(slot: &mut Slot<'_>, value: &Bytes, options: &Options<'_>, command: &'s
         Some(ExpiryOption::KeepTtl) if slot.exists() => Some(slot.expires_at()),
         _ => None,
     };
-    let old = options.returns_old.then(|| get(slot, &[])).transpose()?;
+    let old = if options.returns_old { Some(get(slot, &[])?) } else { None };
     if options.must_exist.is_some_and(|must_exist| must_exist != slot.exists()) {
         return Ok(old.unwrap_or(Reply::Null));
     }

@@ -130,6 +130,6 @@ fn host_functions(
 fn current_line(lua: &Lua) -> Option<usize> {
     (0..16).find_map(|level| {
         let is_script = |frame: &mlua::debug::Debug<'_>| frame.source().source.as_deref() == Some(CHUNK_NAME);
-        lua.inspect_stack(level, |frame| frame.current_line().filter(|_| is_script(frame)))?
+        lua.inspect_stack(level, |frame| if is_script(frame) { frame.current_line() } else { None })?
     })
 }

@@ -98,7 +98,9 @@ impl Scripts {
         interpreter.meter.begin(slot.budget);
         let result = script.run(slot, &mut interpreter).inspect_err(|error| interpreter.meter.observe(error));
         slot.budget = interpreter.meter.finish()?;
-        self.last = Some(interpreter).filter(|_| self.may_have_several && result.is_ok());
+        if self.may_have_several && result.is_ok() {
+            self.last = Some(interpreter);
+        }
         Ok(result.unwrap_or_else(error_reply))
     }
 }

@@ -74,7 +74,7 @@ impl Matcher<'_> {
     }
 
     fn find(&mut self, pattern: &[u8], from: usize, is_plain: bool) -> Result<Option<(usize, usize)>, PatternError> {
-        let anchored = pattern.strip_prefix(b"^").filter(|_| !is_plain);
+        let anchored = if is_plain { None } else { pattern.strip_prefix(b"^") };
         let last = if anchored.is_some() { from.min(self.text.len()) } else { self.text.len() };
         for start in from..=last {
             let end = if is_plain {

@@ -74,7 +74,7 @@ impl<'a> MemoryScan<'a> {
     pub(super) fn new(storage: &'a MemoryStorage, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Self {
         let drive = &storage.drive;
         let mut state = drive.write();
-        let fails_after = drive.chance(state.faults.read_error).then(|| drive.entropy.below(8));
+        let fails_after = if drive.chance(state.faults.read_error) { Some(drive.entropy.below(8)) } else { None };
         Self {
             storage,
             snapshot: state.snapshots.open(keyspace),

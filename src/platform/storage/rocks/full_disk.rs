@@ -24,7 +24,10 @@ impl RocksStorage {
         mut error: Error,
         retry: impl Fn() -> Result<Result<(), Error>, StorageError>,
     ) -> Result<(), StorageError> {
-        let Some(waiters) = self.waiters().filter(|_| self.lacks_space(&error)) else { return Err(self.fail(&error)) };
+        let waiters = match self.waiters() {
+            Some(waiters) if self.lacks_space(&error) => waiters,
+            _ => return Err(self.fail(&error)),
+        };
         if waiters.fetch_add(1, Ordering::AcqRel) == 0 {
             error!(%error, "the disk is full; this node is read-only until it has free space");
         }
@@ -50,7 +53,7 @@ impl RocksStorage {
 
     /// Returns the counter of waiting commits, if this thread may wait. A runtime thread has requests to serve.
     fn waiters(&self) -> Option<Arc<AtomicUsize>> {
-        self.space_waiters.lock().clone().filter(|_| tokio::runtime::Handle::try_current().is_err())
+        if tokio::runtime::Handle::try_current().is_ok() { None } else { self.space_waiters.lock().clone() }
     }
 
     fn lacks_space(&self, error: &Error) -> bool {

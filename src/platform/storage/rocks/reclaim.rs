@@ -87,7 +87,11 @@ impl RocksStorage {
     pub(super) fn record_earlier_deletions(&self) {
         for keyspace in SAMPLED_KEYSPACES {
             let mut garbage = self.garbage[keyspace as usize].lock();
-            let Some(family) = self.family(keyspace).ok().filter(|_| garbage.is_incomplete) else { continue };
+            if !garbage.is_incomplete {
+                continue;
+            }
+
+            let Ok(family) = self.family(keyspace) else { continue };
             let tables = self.db.property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
             let count = |label: &str| -> Option<u64> {
                 tables.as_ref()?.split(';').find_map(|field| field.trim().strip_prefix(label)?.parse().ok())

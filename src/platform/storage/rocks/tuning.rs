@@ -164,7 +164,11 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
 
 /// Lets an insert search the memtable from the last one in its partition, instead of from the top.
 fn memtable_settings(keyspace: Option<Keyspace>, options: &RocksOptions) -> String {
-    let prefix_bytes = match keyspace.filter(|_| options.write_buffers >= MIN_HINTED_BUFFERS) {
+    if options.write_buffers < MIN_HINTED_BUFFERS {
+        return FEW_RANGE_DELETIONS.to_owned();
+    }
+
+    let prefix_bytes = match keyspace {
         Some(Keyspace::Objects | Keyspace::Index) => 4,
         // A row of the census has two bytes before its partition.
         Some(Keyspace::Merkle) => 6,

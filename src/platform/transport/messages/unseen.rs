@@ -9,7 +9,9 @@ const HAS_UNSEEN: u64 = 0;
 
 impl WriteAck {
     pub(crate) fn with_unseen(mut self, has_unseen: bool) -> Self {
-        self.layouts.extend(has_unseen.then_some(HAS_UNSEEN));
+        if has_unseen {
+            self.layouts.push(HAS_UNSEEN);
+        }
         self
     }
 

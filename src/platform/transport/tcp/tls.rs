@@ -40,8 +40,9 @@ pub(super) async fn connect(
     stream: Box<dyn Stream>,
 ) -> Result<Box<dyn Stream>, CallError> {
     let Some(policy) = policy(inner) else { return Ok(stream) };
-    let Some(tls) = policy.tls.as_ref().filter(|_| policy.tls_mode != Some(TlsMode::Allowed)) else {
-        return Ok(stream);
+    let tls = match &policy.tls {
+        Some(tls) if policy.tls_mode != Some(TlsMode::Allowed) => tls,
+        _ => return Ok(stream),
     };
     let name = tls.name_of_peer(address).map_err(|cause| failure(inner, Some(address), &cause))?;
     let handshake = Box::pin(tls.peer_connector.connect(name, BufReader::with_capacity(READ_BUFFER_BYTES, stream)));

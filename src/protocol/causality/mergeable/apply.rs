@@ -164,9 +164,9 @@ impl Command {
 
         let began = previous.map_or(writer.now, |lifetime| lifetime.began.min(writer.now));
         let expiry_set = if self.keeps_expiry { Stamp(0) } else { next_stamp };
-        let mut lifetime = match edit.state.inherited.filter(|_| self.keeps_expiry) {
-            Some(inherited) => Lifetime { began, ..inherited },
-            None => Lifetime { began, expires_at: write.payload.expires_at, expiry_set },
+        let mut lifetime = match edit.state.inherited {
+            Some(inherited) if self.keeps_expiry => Lifetime { began, ..inherited },
+            _ => Lifetime { began, expires_at: write.payload.expires_at, expiry_set },
         };
         edit.state.lifetime = Some(lifetime);
         let fields = self.update.set.iter().map(|(name, json)| Entry::Field { name, json: json.0.get() });

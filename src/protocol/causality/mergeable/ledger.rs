@@ -239,7 +239,9 @@ impl Ledger {
                 return true;
             }
             let may_return = share.actor != writer;
-            orphans.extend(may_return.then_some((deduction.written_at, deduction.through, share)));
+            if may_return {
+                orphans.push((deduction.written_at, deduction.through, share));
+            }
             may_return
         });
 

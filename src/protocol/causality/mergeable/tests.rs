@@ -246,7 +246,7 @@ fn run(data_type: DataType, steps: &[Step]) -> Vec<Object> {
                 // The coordinator first fetches what the context covers.
                 replica.object = merged(&replica.object, &object);
                 known.extend(&seen);
-                let name = name.filter(|_| data_type != DataType::Counter).map(name_of);
+                let name = if data_type == DataType::Counter { None } else { name.map(name_of) };
                 let body = name.as_ref().map_or(Value::Null, |name| json!({"remove": [name]}));
                 replica.patch(body, With { context: Some(client_context(&object)), ..at(time) });
                 new.push(cancel(&seen, name.as_deref()));

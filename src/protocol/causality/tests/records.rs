@@ -47,7 +47,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(mut bytes in vec(any::<u8>(), 0..200), known in any::<bool>()) {
-        if let Some(version) = bytes.first_mut().filter(|_| known) {
+        if known && let Some(version) = bytes.first_mut() {
             *version = 1;
         }
         if let Ok(object) = decode(&bytes) {

@@ -183,8 +183,10 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     let mut joining = Vec::new();
     let mut replacing = Vec::new();
     let mut members = newest.members().to_vec();
-    let candidates = seen.joiners.iter().filter(|_| seen.auto_join).filter(|joiner| {
-        newest.member_by_store(joiner.store).is_none() && !view.chain.removed_stores().contains(&joiner.store)
+    let candidates = seen.joiners.iter().filter(|joiner| {
+        seen.auto_join
+            && newest.member_by_store(joiner.store).is_none()
+            && !view.chain.removed_stores().contains(&joiner.store)
     });
     for joiner in candidates {
         let in_way = members.iter().position(|member| {
@@ -265,9 +267,12 @@ fn tidy_up(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChan
         let reason = if leaving.is_empty() { AutoChangeReason::Same } else { AutoChangeReason::Leave(leaving) };
         return Some((reason, layout));
     }
+
     // Resolve an open proposal now, so that it does not surface during a later, unrelated change.
-    let is_open = seen.pledged > newest.version();
-    Some((AutoChangeReason::Undecided, is_open.then(|| change::repeat_newest(view.chain))?.ok()?))
+    if seen.pledged > newest.version() {
+        return Some((AutoChangeReason::Undecided, change::repeat_newest(view.chain).ok()?));
+    }
+    None
 }
 
 /// Returns the names of non-leaving members without partitions, because their join was aborted or their weight is too
@@ -297,7 +302,8 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
             let is_new = joiner.store != member.store && !view.chain.removed_stores().contains(&joiner.store);
             is_new && joiner.name == member.name && joiner.peer_address == member.peer_address
         };
-        seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
+        let successor = seen.joiners.iter().find(is_successor)?;
+        (seen.auto_join && (seen.down_for)(member.store).is_some()).then_some(successor)
     };
     let wiped = |member: &Member| new_store(member).is_some();
 
@@ -331,7 +337,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
 
     let first = newest.members().iter().find(|member| wiped(member))?;
     let others = newest.members().iter().filter(|member| member.store != first.store);
-    let replacement = new_store(first).filter(|_| first.weight > 0);
+    let replacement = if first.weight > 0 { new_store(first) } else { None };
     let layout = seen.plan(view, others.chain(replacement).cloned().collect()).ok()?;
     Some((AutoChangeReason::Skip(stores(&[first]), names(&[first])), layout))
 }

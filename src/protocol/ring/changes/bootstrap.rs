@@ -394,7 +394,8 @@ impl Bootstrap {
                 _ => return wait(format!("waiting for seed {seed}")),
             }
         }
-        members.truncate(self.params.bootstrap_expect.filter(|_| self.fleet_time.is_none()).unwrap_or(seeds.len()));
+        let expected = if self.fleet_time.is_none() { self.params.bootstrap_expect } else { None };
+        members.truncate(expected.unwrap_or(seeds.len()));
         self.create_cluster(members)
     }
 

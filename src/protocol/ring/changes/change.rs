@@ -105,7 +105,9 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     let unfinished = newest.version();
     let skips = newest.members().iter().any(|member| next.member_by_store(member.store).is_none());
     let joins = next.members().iter().find(|member| newest.member_by_store(member.store).is_none());
-    if let Some(joins) = joins.filter(|_| !skips || next.members().len() > newest.members().len()) {
+    if let Some(joins) = joins
+        && (!skips || next.members().len() > newest.members().len())
+    {
         return Err(SuccessorError::Joins { unfinished, store: joins.store });
     }
 
@@ -250,7 +252,7 @@ pub fn leave(chain: &Chain, leaving: &BTreeSet<StoreId>) -> Result<Layout, Succe
 pub fn follow_up(chain: &Chain) -> Result<Option<Layout>, SuccessorError> {
     let newest = chain.newest();
     let due = newest.leaving().next().is_some() || chain.has_non_voters();
-    due.then(|| without_leaving(newest)).transpose().map_err(SuccessorError::from)
+    Ok(if due { Some(without_leaving(newest)?) } else { None })
 }
 
 /// Returns whether `next` is the automatic successor of `layout`.

@@ -73,7 +73,9 @@ pub fn decide(view: ChainView<'_>, undecided_after: u64) -> Confirmations {
             continue;
         }
         if version < newest.version() {
-            own.declined.extend((version > undecided_after).then_some(version));
+            if version > undecided_after {
+                own.declined.insert(version);
+            }
         } else if view.are_gainers_synced(layout) || view.may_second(layout) {
             own.confirmed.insert(version);
         }

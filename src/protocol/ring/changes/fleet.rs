@@ -143,8 +143,11 @@ impl Layout {
     /// Narrows this layout's loss to `scope` and the parts that `parent` has closed.
     fn with_scope(self, parent: &Self, scope: &LossScope) -> Result<Self, LayoutError> {
         let scope = parent.loss_scope().map_or_else(|| scope.clone(), |earlier| scope.union(earlier));
-        let is_total = parent.closes_all_stores() || scope.closes_everything(self.grid());
-        let Some(mut trailer) = self.trailer().filter(|_| !is_total).cloned() else { return Ok(self) };
+        if parent.closes_all_stores() || scope.closes_everything(self.grid()) {
+            return Ok(self);
+        }
+
+        let Some(mut trailer) = self.trailer().cloned() else { return Ok(self) };
         trailer.lowest_release = trailer.lowest_release.max(Release::LOSS_SCOPES);
         trailer.loss_scope = Some(scope);
         Self::with_trailer(self.spec().clone(), Some(trailer))

@@ -29,7 +29,11 @@ impl BucketSettings {
     /// result instead holds objects of the bucket's own kind, or none.
     pub(crate) fn replaced_generations(&self) -> Vec<u64> {
         let steps = self.generations_at_creation();
-        let Some(count) = self.generation_count().checked_sub(steps).filter(|_| steps > 0) else { return Vec::new() };
+        if steps == 0 {
+            return Vec::new();
+        }
+
+        let Some(count) = self.generation_count().checked_sub(steps) else { return Vec::new() };
         [false, true].map(|is_wide| Generation { count, delimiter: None, is_wide }.encode()).into()
     }
 }

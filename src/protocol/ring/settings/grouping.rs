@@ -38,7 +38,7 @@ impl std::fmt::Display for Delimiter {
 pub(crate) fn group_token(bucket: &Bucket, key: &Key, delimiter: Option<Delimiter>) -> Token {
     let key = key.as_bytes();
     // The keys of a hidden bucket start with their kind, which would put all pages or receipts into one group.
-    let delimiter = delimiter.filter(|_| bucket.parent().is_none());
+    let delimiter = if bucket.parent().is_none() { delimiter } else { None };
     let end = delimiter.and_then(|delimiter| key.iter().position(|byte| *byte == delimiter.0));
     Token::of_bytes(bucket, &key[..end.unwrap_or(key.len())])
 }

@@ -75,7 +75,10 @@ fn add(slot: &mut Slot<'_>, args: &[Bytes], mut options: AddOptions) -> Outcome 
         if (options.nx && old.is_some()) || (options.xx && old.is_none()) {
             continue;
         }
-        let new = old.filter(|_| options.increments).map_or(score, |old| old + score);
+        let new = match old {
+            Some(old) if options.increments => old + score,
+            _ => score,
+        };
         if new.is_nan() {
             return Err(CommandError::Invalid("resulting score is not a number (NaN)"));
         }

@@ -123,7 +123,10 @@ pub(in crate::datatypes::redis::commands) fn xadd(slot: &mut Slot<'_>, args: &[B
     let id = rest.first().map(|id| NewId::parse(id)).transpose()?;
     let fields = rest.get(1..).unwrap_or_default();
     options.check(true)?;
-    let id = id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)).ok_or(CommandError::Arity("xadd"))?;
+    let id = match id {
+        Some(id) if !fields.is_empty() && fields.len().is_multiple_of(2) => id,
+        _ => return Err(CommandError::Arity("xadd")),
+    };
     if id == NewId::Exactly(StreamId::MIN) {
         return Err(Invalid("The ID specified in XADD must be greater than 0-0"));
     }

@@ -73,8 +73,8 @@ fn stream_fields(stream: &Stream) -> Fields {
 
 fn progress(stream: &Stream, Group { last_delivered_id, entries_read }: Group) -> Fields {
     let added = stream.state().entries_added;
-    let counted = entries_read.filter(|_| added > 0 && !has_gap_from(stream, last_delivered_id));
-    let read = counted.or_else(|| entries_up_to(stream, last_delivered_id));
+    let is_counted = entries_read.is_some() && added > 0 && !has_gap_from(stream, last_delivered_id);
+    let read = if is_counted { entries_read } else { entries_up_to(stream, last_delivered_id) };
     vec![
         ("last-delivered-id", id_reply(last_delivered_id)),
         ("entries-read", entries_read.map_or(Reply::Null, number_reply)),

@@ -198,7 +198,11 @@ pub(in crate::datatypes::redis::commands) fn xautoclaim(slot: &mut Slot<'_>, arg
     let mut deleted = Vec::new();
     for (id, pending) in candidates.by_ref().take(attempts) {
         match stream.entry(id) {
-            None => deleted.extend(stream.acknowledge(claim.group, id).then(|| id_reply(id))),
+            None => {
+                if stream.acknowledge(claim.group, id) {
+                    deleted.push(id_reply(id));
+                }
+            }
             Some(entry) if is_idle(&pending, min_idle, now) => {
                 claimed.push(claim.take(stream, entry, pending.deliveries)?)
             }

@@ -159,8 +159,11 @@ impl<'a> ReadRequest<'a> {
         slot.spend(entries.len() * steps_per_assignment(name, consumer))?;
         let stream = slot.edit::<Stream>()?;
         for id in entries.iter().map(StreamId::of) {
-            let counted = group.entries_read.filter(|_| !has_gap_from(stream, id)).map(|read| read.saturating_add(1));
-            group = Group { last_delivered_id: id, entries_read: counted.or_else(|| entries_up_to(stream, id)) };
+            let entries_read = match group.entries_read {
+                Some(read) if !has_gap_from(stream, id) => Some(read.saturating_add(1)),
+                _ => entries_up_to(stream, id),
+            };
+            group = Group { last_delivered_id: id, entries_read };
             if !self.is_acknowledged {
                 stream.assign(name, id, Pending { consumer: consumer.clone(), delivered_at: now, deliveries: 1 });
             }
@@ -177,7 +180,7 @@ impl<'a> ReadRequest<'a> {
         let stream = slot.read::<Stream>()?;
         let owned = stream.consumer(group, consumer).map_or(0, |consumer| consumer.pending as usize);
         let wanted = owned.min(self.count.unwrap_or(usize::MAX));
-        let first = after.next().filter(|_| wanted > 0);
+        let first = if wanted > 0 { after.next() } else { None };
         let later = first.into_iter().flat_map(|first| stream.candidates_of(group, consumer, (first, StreamId::MAX)));
         let mut own = Vec::new();
         for (searched, (_, (id, pending))) in later.enumerate() {

@@ -39,12 +39,16 @@ proptest! {
         let layout = hold_positions(&current, planner::plan(&current, next).unwrap(), &down).unwrap();
         let movers = Movers::between(&current, &layout, &BTreeSet::new()).all;
         prop_assert!(movers.is_disjoint(&down) && movers.contains(&changed));
-        for partition in layout.grid().partitions().filter(|_| zones == 3) {
-            let used: BTreeSet<_> = layout.owners_in("home", partition, 3).iter().map(|at| &layout.member(*at).zone).collect();
-            prop_assert_eq!(used.len(), 3);
+        if zones == 3 {
+            for partition in layout.grid().partitions() {
+                let used: BTreeSet<_> = layout.owners_in("home", partition, 3).iter().map(|at| &layout.member(*at).zone).collect();
+                prop_assert_eq!(used.len(), 3);
+            }
         }
-        for store in down.into_iter().filter(|_| zones == 1) {
-            prop_assert_eq!(positions(&layout, store), positions(&current, store));
+        if zones == 1 {
+            for store in down {
+                prop_assert_eq!(positions(&layout, store), positions(&current, store));
+            }
         }
     }
 }
