@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::wrapper::forward_to_store;
 use super::{
-    Batch, Committed, Copies, Durability, EngineStats, Entry, Keyspace, Maintenance, Space, Storage, StorageError,
+    Batch, Committed, Copies, Durability, EngineStats, Keyspace, Maintenance, ScanEntries, Space, Storage, StorageError,
 };
 use crate::platform::env::Clock;
 use crate::protocol::types::Mono;
@@ -86,43 +87,14 @@ pub(crate) struct DelayedStorage {
 }
 
 impl Storage for DelayedStorage {
+    forward_to_store!();
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.store.get(keyspace, key)
     }
 
-    fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Vec<Result<Option<Bytes>, StorageError>> {
-        self.store.multi_get(keyspace, keys)
-    }
-
     fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
         self.store.get_cached(keyspace, key)
-    }
-
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan(keyspace, from, to)
-    }
-
-    fn scan_reverse<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan_reverse(keyspace, from, to)
-    }
-
-    fn scan_records<'a>(
-        &'a self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan_records(from, to, reverse)
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
@@ -147,38 +119,6 @@ impl Storage for DelayedStorage {
     fn flush(&self) -> Result<Committed, StorageError> {
         self.delay.wait();
         self.store.flush()
-    }
-
-    fn space(&self) -> Option<Space> {
-        self.store.space()
-    }
-
-    fn has_memory_limit(&self) -> bool {
-        self.store.has_memory_limit()
-    }
-
-    fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {
-        self.store.sizes(keyspace, ranges)
-    }
-
-    fn figures(&self) -> Option<EngineStats> {
-        self.store.figures()
-    }
-
-    fn directory_id(&self) -> Option<Bytes> {
-        self.store.directory_id()
-    }
-
-    fn copies(&self) -> Option<&dyn Copies> {
-        self.store.copies()
-    }
-
-    fn maintenance(&self) -> Option<&dyn Maintenance> {
-        self.store.maintenance()
-    }
-
-    fn simulated_read_time(&self) -> Duration {
-        self.store.simulated_read_time()
     }
 
     fn simulated_flush_time(&self) -> Duration {

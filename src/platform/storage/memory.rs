@@ -26,7 +26,7 @@ use crate::protocol::types::sync::RwLock;
 pub use faults::Faults;
 pub use image::DiskImage;
 
-use super::{Batch, Committed, Copies, Durability, Entry, Keyspace, Space, Storage, StorageError};
+use super::{Batch, Committed, Copies, Durability, Entry, Keyspace, ScanEntries, Space, Storage, StorageError};
 use crate::platform::env::Entropy;
 use image::{Event, Image};
 use scan::{MemoryScan, Snapshots};
@@ -390,21 +390,11 @@ impl Storage for MemoryStorage {
         state.live.read(keyspace, key).ok().map(Ok)
     }
 
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_> {
         Box::new(MemoryScan::new(self, keyspace, from, to))
     }
 
-    fn scan_reverse<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan_reverse(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_> {
         Box::new(MemoryScan::new(self, keyspace, from, to).reversed())
     }
 

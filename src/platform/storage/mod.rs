@@ -27,6 +27,7 @@ pub(crate) mod meta_keys;
 pub mod records;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
+mod wrapper;
 
 pub use copies::{Copies, CopyFile, CopySize};
 pub(crate) use maintenance::COMPACTION_INPUT;
@@ -181,6 +182,9 @@ pub enum StorageError {
 /// One entry of a scan.
 pub type Entry = Result<(Bytes, Bytes), StorageError>;
 
+/// The entries of a scan.
+type ScanEntries<'a> = Box<dyn Iterator<Item = Entry> + 'a>;
+
 /// A record and, if known, its digest, which both nodes of a quorum read need.
 type Record = (Bytes, Option<Digest>);
 
@@ -209,20 +213,10 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Iterates over a range in key order, as of the time of the call. An error ends the scan early. An inverted range
     /// is empty.
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a>;
+    fn scan(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_>;
 
     /// Like [`Storage::scan`], from the highest key down. The default implementation first reads the whole range.
-    fn scan_reverse<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan_reverse(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_> {
         match self.scan(keyspace, from, to).collect::<Result<Vec<_>, _>>() {
             Ok(entries) => Box::new(entries.into_iter().rev().map(Ok)),
             Err(error) => Box::new(std::iter::once(Err(error))),
@@ -231,12 +225,7 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Scans a few records that clients are likely to read again, so that they are worth caching.
     #[doc(hidden)]
-    fn scan_records<'a>(
-        &'a self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan_records(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, reverse: bool) -> ScanEntries<'_> {
         if reverse { self.scan_reverse(Keyspace::Objects, from, to) } else { self.scan(Keyspace::Objects, from, to) }
     }
 

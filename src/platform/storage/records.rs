@@ -26,9 +26,10 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
 use quick_cache::{OptionsBuilder, Weighter};
 
+use super::wrapper::forward_to_store;
 use super::{
-    Batch, Change, Committed, Copies, Durability, EngineStats, Entry, Keyspace, Maintenance, Record, Space, Storage,
-    StorageError,
+    Batch, Change, Committed, Copies, Durability, EngineStats, Keyspace, Maintenance, Record, ScanEntries, Space,
+    Storage, StorageError,
 };
 use crate::platform::metrics::Metrics;
 use crate::protocol::causality::digest_of_record;
@@ -151,6 +152,8 @@ impl RecordCache {
 }
 
 impl Storage for RecordCache {
+    forward_to_store!();
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if keyspace == Keyspace::Objects
             && let Some(generation) = self.generation(key)
@@ -159,10 +162,6 @@ impl Storage for RecordCache {
             return Ok(Some(kept));
         }
         self.store.get(keyspace, key)
-    }
-
-    fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Vec<Result<Option<Bytes>, StorageError>> {
-        self.store.multi_get(keyspace, keys)
     }
 
     fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
@@ -195,33 +194,6 @@ impl Storage for RecordCache {
         }
     }
 
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan(keyspace, from, to)
-    }
-
-    fn scan_reverse<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan_reverse(keyspace, from, to)
-    }
-
-    fn scan_records<'a>(
-        &'a self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.store.scan_records(from, to, reverse)
-    }
-
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         self.commit_and_evict(batch, |batch| self.store.commit(batch, durability))
     }
@@ -245,38 +217,6 @@ impl Storage for RecordCache {
 
     fn flush(&self) -> Result<Committed, StorageError> {
         self.store.flush()
-    }
-
-    fn space(&self) -> Option<Space> {
-        self.store.space()
-    }
-
-    fn has_memory_limit(&self) -> bool {
-        self.store.has_memory_limit()
-    }
-
-    fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {
-        self.store.sizes(keyspace, ranges)
-    }
-
-    fn figures(&self) -> Option<EngineStats> {
-        self.store.figures()
-    }
-
-    fn directory_id(&self) -> Option<Bytes> {
-        self.store.directory_id()
-    }
-
-    fn copies(&self) -> Option<&dyn Copies> {
-        self.store.copies()
-    }
-
-    fn maintenance(&self) -> Option<&dyn Maintenance> {
-        self.store.maintenance()
-    }
-
-    fn simulated_read_time(&self) -> Duration {
-        self.store.simulated_read_time()
     }
 
     fn simulated_flush_time(&self) -> Duration {

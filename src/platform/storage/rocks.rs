@@ -53,8 +53,8 @@ use tracing::warn;
 
 use super::directories::{self, Directories};
 use super::{
-    Batch, Change, Committed, Copies, CopyFile, CopySize, Durability, EngineStats, Entry, Keyspace, Maintenance, Space,
-    Storage, StorageError,
+    Batch, Change, Committed, Copies, CopyFile, CopySize, Durability, EngineStats, Keyspace, Maintenance, ScanEntries,
+    Space, Storage, StorageError,
 };
 use crate::protocol::types::sync::Mutex;
 use cache_policy::CachePolicy;
@@ -266,30 +266,15 @@ impl Storage for RocksStorage {
         Some(Ok(value.map(|value| Bytes::copy_from_slice(&value))))
     }
 
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_> {
         Scan::open(self, keyspace, from, to, Direction::Forward, Caching::of_long_scan(keyspace))
     }
 
-    fn scan_reverse<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan_reverse(&self, keyspace: Keyspace, from: Bound<&[u8]>, to: Bound<&[u8]>) -> ScanEntries<'_> {
         Scan::open(self, keyspace, from, to, Direction::Reverse, Caching::of_long_scan(keyspace))
     }
 
-    fn scan_records<'a>(
-        &'a self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    fn scan_records(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, reverse: bool) -> ScanEntries<'_> {
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
         Scan::open(self, Keyspace::Objects, from, to, direction, Caching::Fill)
     }

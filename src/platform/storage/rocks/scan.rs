@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rocksdb::{DBRawIterator, Direction, ErrorKind, ReadOptions, Snapshot};
 
 use super::{RocksStorage, read_error};
-use crate::platform::storage::{CompactionStep, Entry, Keyspace, is_empty_range, meta_keys};
+use crate::platform::storage::{CompactionStep, Entry, Keyspace, ScanEntries, is_empty_range, meta_keys};
 
 /// Number of consecutive deleted entries of a secondary index that is worth a compaction. Skipping them takes about 1 ms.
 const LONG_RUN: u64 = 8192;
@@ -49,7 +49,7 @@ impl<'a> Scan<'a> {
         to: Bound<&[u8]>,
         direction: Direction,
         caching: Caching,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    ) -> ScanEntries<'a> {
         if is_empty_range(from, to) {
             return Box::new(std::iter::empty());
         }
