@@ -36,7 +36,7 @@ use crate::platform::transport::Transport;
 use crate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Incarnation, ObjectId};
+use crate::protocol::types::{Incarnation, ObjectId, whole_micros};
 
 pub use crate::sim::compat::cluster_aliases::*;
 
@@ -663,7 +663,7 @@ impl Cluster {
 
     /// Polls `condition` every 50 ms for up to `timeout`. Returns false on timeout.
     pub async fn until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
-        let end = self.inner.time.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        let end = self.inner.time.now() + whole_micros(timeout);
         loop {
             if condition() {
                 return true;

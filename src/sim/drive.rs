@@ -36,7 +36,7 @@ use crate::platform::env::{Entropy, Tasks};
 use crate::platform::storage::Durability;
 use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
 use crate::protocol::ring::{BucketSettings, Mode};
-use crate::protocol::types::{Bucket, Digest};
+use crate::protocol::types::{Bucket, Digest, whole_micros};
 
 pub use crate::sim::compat::drive_aliases::*;
 
@@ -353,7 +353,7 @@ async fn drive(time: SimTime, options: Options, batching_clients: u32) -> Report
         });
     }
     for event in &schedule.events {
-        time.until(started_at + u64::try_from(event.at.as_micros()).unwrap_or(u64::MAX)).await;
+        time.until(started_at + whole_micros(event.at)).await;
         apply(&cluster, &backs, &event.fault).await;
     }
     // Ends when every client has dropped its sender.

@@ -25,7 +25,7 @@ use crate::platform::env::{Clock, Entropy};
 use crate::platform::storage::Keyspace;
 use crate::protocol::causality::decode_head;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{ObjectId, Stamp, Wall};
+use crate::protocol::types::{ObjectId, Stamp, Wall, whole_micros};
 
 /// Time allowed for each recovery step after the heal.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -156,7 +156,7 @@ impl FinalChecks<'_> {
             let Some(node) = self.cluster.node(machine) else { continue };
             let Some(newest) = node.layouts().newest() else { continue };
             for (target, waiting) in node.replica().hints().targets() {
-                if up.contains(&target) || newest.member_by_store(target).is_none() {
+                if up.contains(&target) || !newest.has_store(target) {
                     waits.push(format!("n{machine} for {target}: {waiting:?}"));
                 }
             }
@@ -273,7 +273,7 @@ impl FinalChecks<'_> {
     /// Compares the replicas, retrying if GC is enabled, because owners drop tombstones at different times. Audit
     /// failures are not retried: a store must always be internally consistent.
     async fn check_convergence(&self) -> Vec<Violation> {
-        let give_up = self.cluster.time().now() + u64::try_from(RECOVERY_TIMEOUT.as_micros()).unwrap_or(u64::MAX);
+        let give_up = self.cluster.time().now() + whole_micros(RECOVERY_TIMEOUT);
         loop {
             let differ = self.compare();
             let collects = self.cluster.setup().linger.is_some();

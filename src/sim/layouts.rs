@@ -30,7 +30,7 @@ use crate::protocol::ring::change;
 use crate::protocol::ring::hold::hold_positions;
 use crate::protocol::ring::risk::data_loss_risks;
 use crate::protocol::ring::{Layout, Member, planner};
-use crate::protocol::types::{Bucket, PartitionId, StoreId};
+use crate::protocol::types::{Bucket, PartitionId, StoreId, whole_micros};
 
 pub use crate::sim::compat::layouts_aliases::*;
 
@@ -150,7 +150,7 @@ pub async fn churn(
         done: ChurnStats::default(),
     };
     let time = churn.cluster.time();
-    let end = time.now() + u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
+    let end = time.now() + whole_micros(length);
     let mut has_absence = churn.entropy.chance(0.5);
     loop {
         let pause = Duration::from_millis(500 + churn.entropy.below(5000));
@@ -291,7 +291,7 @@ fn non_members(cluster: &Cluster) -> BTreeSet<usize> {
 
 /// Returns whether the machine's node is a member. A node on a copied directory is not, despite its store ID.
 fn is_member(layout: &Layout, machine: usize, node: &Node) -> bool {
-    let member = layout.member_by_store(node.replica().identity().store()).map(|index| layout.member(index));
+    let member = layout.member_with(node.replica().identity().store());
     member.is_some_and(|member| Churn::machine_of(member) == Some(machine))
 }
 
@@ -306,7 +306,7 @@ fn instability_reason(cluster: &Cluster) -> Option<String> {
     for machine in 0..cluster.len() {
         let Some(node) = cluster.node(machine) else { return Some(format!("n{machine} is not running")) };
         if !is_member(&newest, machine, &node) {
-            if newest.member_by_store(node.replica().identity().store()).is_some() {
+            if newest.has_store(node.replica().identity().store()) {
                 // The node runs on a copied directory. The final checks verify that it was not admitted.
                 continue;
             }
@@ -431,7 +431,7 @@ impl Churn {
         let Some(newest) = newest(&self.cluster) else { return false };
         let cluster = &self.cluster;
         self.damaged.retain(|damaged| {
-            let abandoned = newest.member_by_store(damaged.store).is_none();
+            let abandoned = !newest.has_store(damaged.store);
             let readable = cluster.node(damaged.machine).is_some_and(|node| {
                 let replica = node.replica();
                 replica.identity().store() == damaged.store
@@ -462,11 +462,11 @@ impl Churn {
             ChurnAction::Join => self.join().await.is_some(),
             ChurnAction::DieJoining => {
                 let Some(machine) = self.join().await else { return false };
-                self.cluster.time().sleep(Duration::from_millis(self.entropy.below(4000))).await;
+                self.sleep_below_ms(4000).await;
                 // The node may already be a full owner, so it must not lose unflushed writes.
                 let unflushed_acks = self.cluster.setup().durability == Durability::Os;
                 self.cluster.crash(machine, if unflushed_acks { CrashKind::Killed } else { CrashKind::PowerCut });
-                self.cluster.time().sleep(Duration::from_millis(self.entropy.below(6000))).await;
+                self.sleep_below_ms(6000).await;
                 // Restart it now, or leave it down until the final phase.
                 if self.entropy.chance(0.5) {
                     drop(self.cluster.start(machine).await);
@@ -541,7 +541,7 @@ impl Churn {
         }
         let Some((machine, member)) = self.choose(members) else { return false };
         self.cluster.crash(machine, CrashKind::PowerCut);
-        self.cluster.time().sleep(Duration::from_millis(self.entropy.below(3000))).await;
+        self.sleep_below_ms(3000).await;
         let gone = BTreeSet::from([member.store]);
         let removed = self.propose(Some(machine), |snapshot| {
             let lost = data_loss_risks(&snapshot.chain, &gone, &BTreeSet::new(), &[]);
@@ -564,7 +564,7 @@ impl Churn {
         self.cluster.crash(machine, CrashKind::PowerCut);
         self.cluster.disk(machine, |disk| disk.wipe());
         self.done.wiped += 1;
-        self.cluster.time().sleep(Duration::from_millis(self.entropy.below(2000))).await;
+        self.sleep_below_ms(2000).await;
         self.cluster.start(machine).await.is_ok()
     }
 
@@ -598,13 +598,18 @@ impl Churn {
         let Some((id, _)) = name_of(&stored) else { return };
         self.damaged.push(Damaged { machine, store: member.store, stored });
         self.done.damaged += 1;
-        self.cluster.time().sleep(Duration::from_millis(self.entropy.below(2000))).await;
+        self.sleep_below_ms(2000).await;
         for _ in 0..3 {
             if let Some(kv) = self.cluster.kv(machine) {
                 drop(kv.get(id.clone(), ReadOptions { r: Level::Quorum, ..ReadOptions::default() }).await);
             }
             self.cluster.time().sleep(Duration::from_millis(200)).await;
         }
+    }
+
+    /// Sleeps for a random time of less than `limit` milliseconds.
+    async fn sleep_below_ms(&self, limit: u64) {
+        self.cluster.time().sleep(Duration::from_millis(self.entropy.below(limit))).await;
     }
 
     /// Briefly cuts a member's power. With `durability = os`, this can lose unflushed writes.
@@ -616,7 +621,7 @@ impl Churn {
         let unflushed_acks = self.cluster.setup().durability == Durability::Os;
         self.done.unflushed += u64::from(unflushed_acks && self.cluster.disk(machine, |disk| disk.unsynced()) > 0);
         self.cluster.crash(machine, CrashKind::PowerCut);
-        self.cluster.time().sleep(Duration::from_millis(self.entropy.below(3000))).await;
+        self.sleep_below_ms(3000).await;
         drop(self.cluster.start(machine).await);
     }
 
@@ -654,7 +659,7 @@ impl Churn {
         }
         let Some((machine, member)) = self.choose(self.members()) else { return };
         if self.back_up(machine, member.store).await {
-            self.cluster.time().sleep(Duration::from_millis(self.entropy.below(6000))).await;
+            self.sleep_below_ms(6000).await;
             // This replica may be needed to repair data lost elsewhere in the meantime.
             if self.is_fully_repaired() {
                 self.restart_from_backup(machine).await;
@@ -667,7 +672,7 @@ impl Churn {
         if !self.is_fully_repaired() {
             return;
         }
-        let old = self.cluster.time().now().saturating_sub(u64::try_from(BACKUP_AGE.as_micros()).unwrap_or(u64::MAX));
+        let old = self.cluster.time().now().saturating_sub(whole_micros(BACKUP_AGE));
         let theirs = |(machine, member): &(usize, Member)| {
             self.backups.get(machine).is_some_and(|(made, store)| *made <= old && *store == member.store)
         };

@@ -136,47 +136,21 @@ impl SimStats {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        self.operations += other.operations;
-        self.answered += other.answered;
-        self.unknown += other.unknown;
-        self.lives += other.lives;
-        self.incarnations += other.incarnations;
-        self.siblings += other.siblings;
-        self.read_repairs += other.read_repairs;
-        self.hedges += other.hedges;
-        self.handovers += other.handovers;
-        self.quarantines += other.quarantines;
-        self.rollbacks += other.rollbacks;
-        self.replays += other.replays;
-        self.commit_failures += other.commit_failures;
-        self.clashes += other.clashes;
-        self.wipes += other.wipes;
-        self.copies += other.copies;
-        self.stops += other.stops;
-        self.exchanges += other.exchanges;
-        self.equals += other.equals;
-        self.changes += other.changes;
-        self.layouts += other.layouts;
-        self.replicas += other.replicas;
-        self.damaged += other.damaged;
-        self.unflushed += other.unflushed;
-        self.rolled_back += other.rolled_back;
-        self.restored += other.restored;
-        self.retries += other.retries;
-        self.refused += other.refused;
-        self.transfers += other.transfers;
-        self.forgotten += other.forgotten;
-        self.collected += other.collected;
-        self.retired += other.retired;
-        self.too_old += other.too_old;
-        self.hints += other.hints;
-        self.hints_replayed += other.hints_replayed;
-        self.hints_dropped += other.hints_dropped;
-        self.stand_ins += other.stand_ins;
-        self.stood_in += other.stood_in;
-        self.sloppy_reads += other.sloppy_reads;
-        self.widened += other.widened;
-        self.unmet += other.unmet;
+        macro_rules! add {
+            ($($count:ident),*) => { $(self.$count += other.$count;)* };
+        }
+
+        add!(operations, answered, unknown, lives, incarnations);
+        add!(siblings, read_repairs, hedges, handovers);
+        add!(quarantines, rollbacks, replays, commit_failures, clashes);
+        add!(wipes, copies, stops);
+        add!(exchanges, equals, changes);
+        add!(layouts, replicas, damaged, unflushed, rolled_back, restored);
+        add!(retries, refused, transfers, forgotten);
+        add!(collected, retired, too_old);
+        add!(hints, hints_replayed, hints_dropped);
+        add!(stand_ins, stood_in, sloppy_reads, widened, unmet);
+
         for (name, times) in &other.forced {
             *self.forced.entry(name).or_default() += times;
         }

@@ -23,7 +23,7 @@ use super::messages::{RefusalCode, Reply, Request};
 use super::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{StoreId, Wall};
+use crate::protocol::types::{StoreId, Wall, whole_micros};
 
 pub use crate::platform::transport::compat::faults_aliases::*;
 
@@ -194,7 +194,7 @@ impl Shared {
     }
 
     async fn apply_delay(&self, fault: &LinkFault) {
-        let micros = u64::try_from(fault.jitter.as_micros()).unwrap_or(u64::MAX);
+        let micros = whole_micros(fault.jitter);
         let extra = if micros == 0 { 0 } else { self.env.entropy.below(micros) };
         let time = fault.delay + Duration::from_micros(extra);
         if !time.is_zero() {

@@ -106,8 +106,7 @@ pub fn digest_of_record(record: &[u8]) -> Digest {
 /// Encodes `object` as a record.
 #[must_use]
 pub fn encode_object(object: &Object) -> Bytes {
-    let payloads = || object.siblings().iter().flat_map(|sibling| &sibling.payloads);
-    let values = || payloads().filter_map(|payload| payload.value.as_ref());
+    let values = || object.payloads().filter_map(|payload| payload.value.as_ref());
     let body: usize = values().map(Bytes::len).sum();
     let mut out = Vec::with_capacity(body + 64 + 16 * object.context().len() + 48 * object.recent().as_slice().len());
 

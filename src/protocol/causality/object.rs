@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Dot, RecentRequests, VersionVector};
-use crate::protocol::types::{ActorId, Stamp, Wall, invariant};
+use crate::protocol::types::{ActorId, Stamp, Wall, invariant, whole_millis};
 
 /// Value and metadata stored by one write. It is a tombstone if `value` is `None`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -108,7 +108,7 @@ impl Horizon {
     /// object without coordination (modelled in `tests/models/expiry.rs`).
     #[must_use]
     pub fn is_past(self, now: Wall, drift: Duration) -> bool {
-        let drift = u64::try_from(drift.as_millis()).unwrap_or(u64::MAX);
+        let drift = whole_millis(drift);
         self != Self::NOTHING && self.0.saturating_add(drift) <= now.0 && self != Self::INFINITE
     }
 }
@@ -172,6 +172,11 @@ impl Object {
         &self.siblings
     }
 
+    /// Iterates over the payloads of all siblings.
+    pub(crate) fn payloads(&self) -> impl Iterator<Item = &Payload> + Clone {
+        self.siblings.iter().flat_map(|sibling| &sibling.payloads)
+    }
+
     /// Returns the maximum expiry time of the versions that the context covers.
     #[must_use]
     pub const fn horizon(&self) -> Horizon {
@@ -213,8 +218,7 @@ impl Object {
 
     /// Returns whether the object's visible values depend on the time.
     pub(crate) fn has_expiry(&self) -> bool {
-        let mut payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
-        payloads.any(|payload| payload.expires_at > Some(super::mergeable::LONG_AGO))
+        self.payloads().any(|payload| payload.expires_at > Some(super::mergeable::LONG_AGO))
     }
 
     /// Returns whether a sibling that a write had not seen may call for a second round of that write (I-REPLACE).

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Dot;
-use crate::protocol::types::{ActorId, Stamp, Wall};
+use crate::protocol::types::{ActorId, Stamp, Wall, whole_millis};
 
 /// Maximum number of request IDs per object.
 pub const RECENT_MAX: usize = 64;
@@ -96,7 +96,7 @@ impl RecentRequests {
     /// Removes requests more than `window` older than the object's `greatest` timestamp, and keeps at most the newest
     /// [`RECENT_MAX`].
     pub fn trim(&mut self, greatest: Stamp, window: Duration) {
-        let window = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
+        let window = whole_millis(window);
         let oldest = greatest.wall().0.saturating_sub(window);
         self.0.retain(|recent| recent.dot.stamp.wall().0 >= oldest);
         let surplus = self.0.len().saturating_sub(RECENT_MAX);

@@ -51,14 +51,12 @@ impl Sibling {
 impl Object {
     /// Returns the live value that expires last.
     pub(crate) fn longest_lived(&self, now: Wall) -> Option<&Payload> {
-        let payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
-        payloads.filter(|payload| payload.is_live(now)).max_by_key(|payload| Horizon::of(payload))
+        self.payloads().filter(|payload| payload.is_live(now)).max_by_key(|payload| Horizon::of(payload))
     }
 
     /// Returns the expiry that the latest touch has set.
     pub(crate) fn expiry_after_touch(&self) -> Option<Wall> {
-        let payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
-        payloads.filter(|payload| !payload.is_tombstone()).max_by_key(|payload| payload.written_at)?.expires_at
+        self.payloads().filter(|payload| !payload.is_tombstone()).max_by_key(|payload| payload.written_at)?.expires_at
     }
 }
 

@@ -116,11 +116,13 @@ fn read_id(bytes: &mut Bytes) -> Option<GcRoundId> {
 
 fn read_state(bytes: &mut Bytes) -> Option<GcState> {
     let mut epoch = || bytes.try_get_u64().ok().map(Epoch);
-    let stored = BTreeMap::new();
-    let peer_sealed = Epoch::FIRST;
-    let mut gc_state =
-        GcState { epoch: epoch()?, sealed: epoch()?, drained: epoch()?, reported_sealed: peer_sealed, rounds: stored };
-    gc_state.reported_sealed = epoch()?;
+    let mut gc_state = GcState {
+        epoch: epoch()?,
+        sealed: epoch()?,
+        drained: epoch()?,
+        reported_sealed: epoch()?,
+        rounds: BTreeMap::new(),
+    };
 
     for _ in 0..count(bytes, 41)? {
         let id = read_id(bytes)?;

@@ -35,7 +35,7 @@ impl EntryCodec {
     /// Returns the entries of all of an object's values, including expired ones.
     pub(crate) fn entries(&self, key: &[u8], object: &Object, skipped: &mut Skipped) -> BTreeSet<Vec<u8>> {
         let mut entries = BTreeSet::new();
-        for payload in object.siblings().iter().flat_map(|sibling| &sibling.payloads) {
+        for payload in object.payloads() {
             let Some(value) = &payload.value else { continue };
             let rows = self.rows(value, payload.content_type.as_deref(), skipped);
             entries.extend(rows.iter().map(|row| self.entry(key, row)));
@@ -72,7 +72,7 @@ impl EntryCodec {
         let terms = self.after_group(entry).unwrap_or_default();
         let is_its_row =
             |row: &Row| row.0.iter().try_fold(terms, |rest, term| rest.strip_prefix(&term.bytes[..])).is_some();
-        object.siblings().iter().flat_map(|sibling| &sibling.payloads).any(|payload| {
+        object.payloads().any(|payload| {
             let value = payload.value.as_deref().unwrap_or_default();
             self.rows(value, payload.content_type.as_deref(), &mut Skipped::default()).iter().any(is_its_row)
         })

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use crate::protocol::causality::Horizon;
-use crate::protocol::types::Wall;
+use crate::protocol::types::{Wall, whole_millis};
 
 /// Pseudo-hour of objects that never expire. Sorts after all real hours.
 pub const NO_EXPIRY_HOUR: u32 = u32::MAX;
@@ -41,7 +41,7 @@ pub fn first_hour(now: Wall) -> u32 {
 /// which must be at least `max_clock_drift`. The result is always below [`NO_EXPIRY_HOUR`].
 #[must_use]
 pub fn first_retained_hour(now: Wall, linger: Duration) -> u32 {
-    let linger = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
+    let linger = whole_millis(linger);
     first_hour(Wall(now.0.saturating_sub(linger))).min(NO_EXPIRY_HOUR - 1)
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::protocol::types::whole_micros;
+
 /// An exponential backoff policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
@@ -22,7 +24,7 @@ impl Backoff {
     /// ceiling.
     #[must_use]
     pub fn delay(self, attempt: u32, random: u64) -> Duration {
-        let ceiling = u64::try_from(self.ceiling(attempt).as_micros()).unwrap_or(u64::MAX);
+        let ceiling = whole_micros(self.ceiling(attempt));
         // The high half of the product spreads the bits evenly over 0..=ceiling, without a division.
         Duration::from_micros(u64::try_from((u128::from(random) * (u128::from(ceiling) + 1)) >> 64).unwrap_or(ceiling))
     }

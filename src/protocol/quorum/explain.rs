@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NoVote;
 use crate::protocol::causality::Object;
-use crate::protocol::types::{Digest, Mono, StoreId};
+use crate::protocol::types::{Digest, Mono, StoreId, whole_micros};
 
 /// A trace of which replicas a request contacted and how each responded.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -216,7 +216,7 @@ impl Recorder {
     /// Builds the trace recorded so far, naming each replica with `describe`.
     #[must_use]
     pub fn explain(&self, describe: impl Fn(StoreId) -> ReplicaDescription) -> Explain {
-        let since = |at: Mono| u64::try_from(at.since(self.began).as_micros()).unwrap_or(u64::MAX);
+        let since = |at: Mono| whole_micros(at.since(self.began));
         let names = |wanted: fn(&Row) -> bool| {
             self.rows.iter().filter(|row| wanted(row)).map(|row| describe(row.id).node).collect()
         };

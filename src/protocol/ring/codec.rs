@@ -90,32 +90,41 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
         put_text(&mut out, bucket.as_str());
         put_settings(&mut out, settings);
     }
-    if let Some(Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes }) = trailer {
-        out.put_u16(*major);
-        out.put_u16(*minor);
-        put_count(&mut out, non_voters.len());
-        non_voters.iter().for_each(|store| out.put_slice(store.as_bytes()));
-        if let Some(FleetState { founded_at, branch, losses, mark }) = fleet {
-            out.put_u64(founded_at.0);
-            out.put_u64(*branch);
-            out.put_u32(*losses);
-            out.put_u8(mark.code());
-        }
-        if let Some(LossScope { since, default, buckets }) = loss_scope {
-            out.put_u32(*since);
-            out.put_slice(&default.0);
-            put_count(&mut out, buckets.len());
-            for (bucket, partitions) in buckets {
-                put_text(&mut out, bucket.as_str());
-                out.put_slice(&partitions.0);
-            }
-        }
-        if !indexes.is_empty() {
-            put_count(&mut out, indexes.len());
-            indexes.iter().for_each(|index| put_index(&mut out, index));
-        }
+
+    if let Some(trailer) = trailer {
+        put_trailer(&mut out, trailer);
     }
     out.freeze()
+}
+
+fn put_trailer(out: &mut BytesMut, trailer: &Trailer) {
+    let Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes } = trailer;
+    out.put_u16(*major);
+    out.put_u16(*minor);
+    put_count(out, non_voters.len());
+    non_voters.iter().for_each(|store| out.put_slice(store.as_bytes()));
+
+    if let Some(FleetState { founded_at, branch, losses, mark }) = fleet {
+        out.put_u64(founded_at.0);
+        out.put_u64(*branch);
+        out.put_u32(*losses);
+        out.put_u8(mark.code());
+    }
+
+    if let Some(LossScope { since, default, buckets }) = loss_scope {
+        out.put_u32(*since);
+        out.put_slice(&default.0);
+        put_count(out, buckets.len());
+        for (bucket, partitions) in buckets {
+            put_text(out, bucket.as_str());
+            out.put_slice(&partitions.0);
+        }
+    }
+
+    if !indexes.is_empty() {
+        put_count(out, indexes.len());
+        indexes.iter().for_each(|index| put_index(out, index));
+    }
 }
 
 /// Hashes the owner lists by store, so that the other members do not matter. The result is never stored or sent.
@@ -202,7 +211,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
     let parent = LayoutHash(from.array()?);
     let cluster = match from.u8()? {
         0 => None,
-        1 => Some(ClusterId::from_bits(u128::from_be_bytes(from.array()?))),
+        1 => Some(ClusterId::from_bits(from.u128()?)),
         _ => return Err(LayoutError::Unreadable("cluster id")),
     };
     let cluster_name = from.text("cluster name")?;
@@ -281,6 +290,10 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
+    pub(super) fn u128(&mut self) -> Result<u128, LayoutError> {
+        self.array().map(u128::from_be_bytes)
+    }
+
     pub(super) fn count(&mut self, max: usize, what: &'static str) -> Result<u32, LayoutError> {
         let count = self.u32()?;
         if count as usize <= max { Ok(count) } else { Err(LayoutError::Unreadable(what)) }
@@ -294,8 +307,8 @@ impl<'a> Reader<'a> {
 
     fn member(&mut self) -> Result<Member, LayoutError> {
         Ok(Member {
-            node: NodeId::from_bits(u128::from_be_bytes(self.array()?)),
-            store: StoreId::from_bits(u128::from_be_bytes(self.array()?)),
+            node: NodeId::from_bits(self.u128()?),
+            store: StoreId::from_bits(self.u128()?),
             weight: self.u32()?,
             name: self.text("member's name")?,
             region: self.text("member's region")?,
@@ -314,7 +327,7 @@ impl<'a> Reader<'a> {
 
         let mut non_voters = Vec::new();
         for _ in 0..self.count(MEMBERS_MAX, "non-voters")? {
-            non_voters.push(StoreId::from_bits(u128::from_be_bytes(self.array()?)));
+            non_voters.push(StoreId::from_bits(self.u128()?));
         }
         if !non_voters.is_sorted_by(|one, other| one < other) {
             return Err(LayoutError::Unreadable("non-voters"));

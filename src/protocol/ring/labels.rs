@@ -6,7 +6,7 @@ use crate::protocol::types::StoreId;
 impl Layout {
     /// Returns the region of a member of this layout.
     pub(crate) fn region_of(&self, store: StoreId) -> Option<&str> {
-        self.member_by_store(store).map(|index| self.member(index).region.as_str())
+        Some(&self.member_with(store)?.region)
     }
 }
 

@@ -123,9 +123,14 @@ impl BucketSettings {
 
 impl Default for BucketSettings {
     fn default() -> Self {
-        let mode = Mode::default();
-        let role = Role::default();
-        Self { id: 0, generation: 0, n: DEFAULT_N, n_in_region: Vec::new(), mode, role }
+        Self {
+            id: 0,
+            generation: 0,
+            n: DEFAULT_N,
+            n_in_region: Vec::new(),
+            mode: Mode::default(),
+            role: Role::default(),
+        }
     }
 }
 
@@ -248,6 +253,10 @@ impl Layout {
         Ok(Self { spec: Arc::new(spec), trailer, grid, hash, by_store: by_store.into(), owners_digest, counts_digest })
     }
 
+    pub(super) fn with_new_trailer(&self, trailer: Trailer) -> Result<Self, LayoutError> {
+        Self::with_trailer(self.spec().clone(), Some(trailer))
+    }
+
     /// Decodes and validates a layout. Accepts only what [`Layout::encode`] can produce.
     pub fn decode(bytes: &[u8]) -> Result<Self, LayoutError> {
         let (spec, trailer) = codec::decode(bytes)?;
@@ -274,6 +283,16 @@ impl Layout {
     #[must_use]
     pub fn spec(&self) -> &LayoutSpec {
         &self.spec
+    }
+
+    /// Returns this layout's content as the next version.
+    pub(super) fn next_spec(&self) -> LayoutSpec {
+        LayoutSpec {
+            version: self.version() + 1,
+            parent: self.hash(),
+            cluster: Some(self.cluster()),
+            ..self.spec().clone()
+        }
     }
 
     /// Returns the layout version, starting at 1.
@@ -318,6 +337,19 @@ impl Layout {
         self.by_store.binary_search_by_key(&store, |entry| entry.0).ok().map(|index| self.by_store[index].1)
     }
 
+    pub(crate) fn member_with(&self, store: StoreId) -> Option<&Member> {
+        self.member_by_store(store).map(|index| self.member(index))
+    }
+
+    pub(crate) fn has_store(&self, store: StoreId) -> bool {
+        self.member_by_store(store).is_some()
+    }
+
+    /// Iterates over the members' stores, in the order of [`Layout::members`].
+    pub(crate) fn stores(&self) -> impl Iterator<Item = StoreId> + Clone {
+        self.members().iter().map(|member| member.store)
+    }
+
     /// Finds the member with this node id, regardless of its store.
     #[must_use]
     pub fn member_by_node(&self, node: NodeId) -> Option<MemberIndex> {
@@ -328,7 +360,7 @@ impl Layout {
     /// Returns whether a member has both this node id and this store id.
     #[must_use]
     pub fn has_member(&self, node: NodeId, store: StoreId) -> bool {
-        self.member_by_store(store).is_some_and(|index| self.member(index).node == node)
+        self.member_with(store).is_some_and(|member| member.node == node)
     }
 
     /// Iterates over the leaving members, which own nothing and are removed once this layout is complete.

@@ -87,7 +87,7 @@ impl Chain {
     /// If the grid has no such partition.
     #[must_use]
     pub fn fallbacks(&self, region: &str, partition: PartitionId, n: u8) -> Vec<MemberIndex> {
-        let stays = |store| self.live().iter().all(|layout| layout.member_by_store(store).is_some());
+        let stays = |store| self.live().iter().all(|layout| layout.has_store(store));
         let newest = self.newest();
         let mut fallbacks = newest.fallbacks_among(region, partition, n, stays);
         if !newest.members().iter().all(|member| stays(member.store)) {

@@ -80,7 +80,7 @@ impl Layout {
 
     /// Converts a layout without a trailer to format version 5. Every member votes.
     pub(super) fn into_format_5(self) -> Result<Self, LayoutError> {
-        Self::with_trailer(self.spec().clone(), Some(Trailer::new()))
+        self.with_new_trailer(Trailer::new())
     }
 
     /// Returns this layout with a vote for the members that own partitions in `complete`.
@@ -94,7 +94,7 @@ impl Layout {
     fn non_voters_among<'a>(&'a self, spec: &'a LayoutSpec) -> impl Iterator<Item = StoreId> {
         let is_new_owner = |index: usize, store| {
             let mut owners = spec.regions.iter().flat_map(|table| &table.owners);
-            self.member_by_store(store).is_none() && owners.any(|owner| owner.get() == index)
+            !self.has_store(store) && owners.any(|owner| owner.get() == index)
         };
         let stores = spec.members.iter().map(|member| member.store).enumerate();
         stores.filter(move |(index, store)| self.is_non_voter(*store) || is_new_owner(*index, *store)).map(|it| it.1)
@@ -105,7 +105,7 @@ impl Layout {
 /// of its members. Earlier joiners get their vote if their change is complete.
 pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>) -> Result<Layout, LayoutError> {
     let newest = view.chain.newest();
-    let admits = next.members().iter().any(|member| newest.member_by_store(member.store).is_none());
+    let admits = next.members().iter().any(|member| !newest.has_store(member.store));
     let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
     let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
 

@@ -37,6 +37,7 @@ pub(crate) use range::{PageSize, prefix_end};
 pub use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};
+pub(crate) use time::{whole_micros, whole_millis};
 pub use trace::{RequestName, Trace, TraceId};
 
 pub use compat::*;

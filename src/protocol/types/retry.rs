@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Wall;
+use super::{Wall, whole_millis};
 
 /// Time that a request may take to reach a node after its sender has measured its age.
 pub(crate) const MAX_TRANSIT: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub(crate) struct FirstAttempt(pub(crate) Wall);
 impl FirstAttempt {
     /// Returns the bound for an attempt that began `age` before `now`, if clocks differ by at most `drift`.
     pub(crate) fn of_age(age: Duration, now: Wall, drift: Duration) -> Self {
-        let millis = u64::try_from(age.saturating_add(drift).as_millis()).unwrap_or(u64::MAX);
+        let millis = whole_millis(age.saturating_add(drift));
         Self(Wall(now.0.saturating_sub(millis)))
     }
 

@@ -6,6 +6,16 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Returns the whole microseconds of `time`, or the greatest number if they do not fit.
+pub(crate) fn whole_micros(time: Duration) -> u64 {
+    time.as_micros().try_into().unwrap_or(u64::MAX)
+}
+
+/// Like [`whole_micros`], for milliseconds.
+pub(crate) fn whole_millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
 /// A monotonic clock reading, in microseconds since a per-process origin. Used for timeouts, failure detection and
 /// backoff. Not comparable across nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -22,14 +32,14 @@ impl Mono {
 impl Add<Duration> for Mono {
     type Output = Self;
     fn add(self, by: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_add(whole_micros(by)))
     }
 }
 
 impl Sub<Duration> for Mono {
     type Output = Self;
     fn sub(self, by: Duration) -> Self {
-        Self(self.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_sub(whole_micros(by)))
     }
 }
 
@@ -41,6 +51,6 @@ pub struct Wall(pub u64);
 impl Add<Duration> for Wall {
     type Output = Self;
     fn add(self, by: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_add(whole_millis(by)))
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use super::{IndexedHistory, Name, Violation, name, object_label};
 use crate::protocol::causality::{Dot, VersionVector};
+use crate::protocol::types::whole_micros;
 use crate::sim::history::{Event, Line, Verb};
 
 pub use crate::sim::compat::check_collected_aliases::*;
@@ -132,7 +133,7 @@ impl Object {
 #[must_use]
 pub fn restore_collected_dots(lines: &[Line], linger: Duration, lww: Option<&str>) -> Vec<Line> {
     let digested = IndexedHistory::new(lines);
-    let linger = u64::try_from(linger.as_micros()).unwrap_or(u64::MAX);
+    let linger = whole_micros(linger);
     let mut objects: BTreeMap<Name<'_>, Object> = BTreeMap::new();
     let mut started: BTreeMap<Name<'_>, Vec<u64>> = BTreeMap::new();
     let mut lines = lines.to_vec();

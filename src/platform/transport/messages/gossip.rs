@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::protocol::membership::{
     self, DELTA_MAX, DigestScope, ENTRIES_MAX, KNOWN_MAX, NAME_MAX, Name, ProcessRun, REMOVED_MAX, VALUE_MAX, ViewHash,
 };
-use crate::protocol::types::NodeId;
+use crate::protocol::types::{NodeId, whole_millis};
 
 pub use crate::platform::transport::compat::messages_gossip_aliases::*;
 
@@ -256,7 +256,7 @@ impl From<&membership::Delta> for Delta {
             generation: node.life.generation,
             boot: node.life.boot,
             base: node.base,
-            age_ms: u64::try_from(node.age.as_millis()).unwrap_or(u64::MAX),
+            age_ms: whole_millis(node.age),
             entries: node.entries.iter().map(entry).collect(),
         });
         Self { nodes: nodes.collect(), removed: delta.removed.iter().map(|node| id(*node)).collect() }

@@ -15,8 +15,8 @@ use super::{Inner, LinkEvent, Stream, TcpConfig};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::counters::{GaugeGuard, count};
 use crate::platform::transport::{CallError, NO_LISTENER};
-use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Mono, whole_micros};
 
 /// Lifetime after which a connection counts as stable, so reconnecting needs no backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
@@ -299,6 +299,6 @@ impl Dial {
 
 fn jittered(env: &Env, pause: Duration) -> Duration {
     let half = pause / 2;
-    let micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX).max(1);
+    let micros = whole_micros(half).max(1);
     half + Duration::from_micros(env.entropy.below(micros))
 }

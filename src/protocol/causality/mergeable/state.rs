@@ -75,8 +75,7 @@ impl Field<'_> {
 impl<'a> State<'a> {
     /// Decodes an object, or returns `None` if it is not a counter, set or map.
     pub(crate) fn of(object: &'a Object, now: Wall) -> Option<Result<Self, RecordError>> {
-        let mut payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
-        Some(Self::decode(object, payloads.find_map(|payload| payload.head_type())?, now))
+        Some(Self::decode(object, object.payloads().find_map(|payload| payload.head_type())?, now))
     }
 
     pub(super) fn decode(object: &'a Object, data_type: DataType, now: Wall) -> Result<Self, RecordError> {

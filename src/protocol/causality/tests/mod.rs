@@ -127,7 +127,7 @@ fn put(local: &Object, text: &str, supersedes: Supersedes, actor: u64) -> Minted
 }
 
 fn values(object: &Object) -> Vec<String> {
-    let payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
+    let payloads = object.payloads();
     let mut values: Vec<String> =
         payloads.filter_map(|p| p.value.as_ref()).map(|v| String::from_utf8_lossy(v).into_owned()).collect();
     values.sort();

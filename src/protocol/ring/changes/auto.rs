@@ -45,8 +45,7 @@ pub(crate) struct NeedsDownMembers(pub(crate) BTreeSet<StoreId>);
 
 impl AutoChangeInputs<'_> {
     fn down_for_at_least(&self, layout: &Layout, time: Duration) -> BTreeSet<StoreId> {
-        let members = layout.members().iter().map(|member| member.store);
-        members.filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
+        layout.stores().filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
     }
 
     /// Plans the successor with these members, in which those that are down keep their positions if possible.
@@ -184,9 +183,7 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     let mut replacing = Vec::new();
     let mut members = newest.members().to_vec();
     let candidates = seen.joiners.iter().filter(|joiner| {
-        seen.auto_join
-            && newest.member_by_store(joiner.store).is_none()
-            && !view.chain.removed_stores().contains(&joiner.store)
+        seen.auto_join && !newest.has_store(joiner.store) && !view.chain.removed_stores().contains(&joiner.store)
     });
     for joiner in candidates {
         let in_way = members.iter().position(|member| {
@@ -199,9 +196,8 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
             }
             Some(index) => {
                 let old = &members[index];
-                let comes_back = old.name == joiner.name
-                    && old.peer_address == joiner.peer_address
-                    && newest.member_by_store(old.store).is_some();
+                let comes_back =
+                    old.name == joiner.name && old.peer_address == joiner.peer_address && newest.has_store(old.store);
                 let lost = || risk::data_loss_risks(view.chain, &BTreeSet::from([old.store]), seen.in_doubt, &[]);
                 if !comes_back {
                     declined.push(JoinDeclined::Clash { name: joiner.name.clone(), with: old.name.clone() });
@@ -311,7 +307,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
         if newest.is_non_voter(store) {
             newest.is_owner(store) && !base.is_owner(store)
         } else {
-            base.member_by_store(store).is_none()
+            !base.has_store(store)
         }
     };
     let gone = |member: &Member| {

@@ -160,7 +160,7 @@ impl Chain {
     #[must_use]
     pub fn member(&self, store: StoreId) -> Option<&Member> {
         let mut newest_first = self.live().iter().rev();
-        newest_first.find_map(|layout| layout.member_by_store(store).map(|index| layout.member(index)))
+        newest_first.find_map(|layout| layout.member_with(store))
     }
 
     /// Returns the member's name, or the store id if no live layout lists it.
@@ -194,7 +194,7 @@ impl Chain {
         let parent = self.get(version - 1);
         let all = || self.get(version).into_iter().flat_map(Layout::members).map(|member| (member.node, member.store));
         let votes = |store| {
-            parent.is_none_or(|parent| parent.member_by_store(store).is_some())
+            parent.is_none_or(|parent| parent.has_store(store))
                 && !self.get(version).is_some_and(|layout| layout.is_non_voter(store))
         };
         let old: Vec<_> = all().filter(|(_, store)| votes(*store)).collect();
@@ -228,7 +228,7 @@ impl Chain {
             if self.removed_stores.contains(&member.store) {
                 return Err(ChainError::Ended { version, store: member.store });
             }
-            if newest.member_by_store(member.store).is_some_and(|before| newest.member(before).node != member.node) {
+            if newest.member_with(member.store).is_some_and(|before| before.node != member.node) {
                 return refused(format!("store {} belongs to another node", member.store));
             }
         }
@@ -254,8 +254,7 @@ impl Chain {
     /// Validates and appends a successor, recording the stores it removes.
     pub fn push(&mut self, next: Layout) -> Result<(), ChainError> {
         self.check_successor(&next)?;
-        let stores = self.newest().members().iter().map(|member| member.store);
-        let gone: Vec<_> = stores.filter(|store| next.member_by_store(*store).is_none()).collect();
+        let gone: Vec<_> = self.newest().stores().filter(|store| !next.has_store(*store)).collect();
         self.removed_stores.extend(gone);
         self.layouts.push(next);
         Ok(())

@@ -46,7 +46,7 @@ pub(in crate::protocol::ring) fn decode(bytes: &[u8]) -> Result<Chain, ChainErro
 
     let mut ended = BTreeSet::new();
     for _ in 0..from.count(REMOVED_STORES_MAX, "removed stores")? {
-        insert_ascending(&mut ended, StoreId::from_bits(u128::from_be_bytes(from.array()?)), "removed stores")?;
+        insert_ascending(&mut ended, StoreId::from_bits(from.u128()?), "removed stores")?;
     }
 
     let mut layouts = Vec::new();

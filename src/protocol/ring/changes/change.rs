@@ -98,13 +98,13 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     chain.check_successor(next)?;
     let newest = chain.newest();
     if complete {
-        let again = *next.spec() == successor(newest) && next.indexes() == newest.indexes();
+        let again = *next.spec() == newest.next_spec() && next.indexes() == newest.indexes();
         return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
     }
 
     let unfinished = newest.version();
-    let skips = newest.members().iter().any(|member| next.member_by_store(member.store).is_none());
-    let joins = next.members().iter().find(|member| newest.member_by_store(member.store).is_none());
+    let skips = newest.members().iter().any(|member| !next.has_store(member.store));
+    let joins = next.members().iter().find(|member| !newest.has_store(member.store));
     if let Some(joins) = joins
         && (!skips || next.members().len() > newest.members().len())
     {
@@ -115,15 +115,14 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     let reverts_n = has_same_placement(base, next) && !has_same_placement(base, newest);
     if is_bucket_change(newest, next) && !reverts_n {
         // Without a trailer the successor makes the joiners voters. Their failure must leave a majority to abort the join.
-        let stores = newest.members().iter().map(|member| member.store);
-        let joiners = stores.filter(|store| base.member_by_store(*store).is_none() && !next.is_non_voter(*store));
+        let joiners = newest.stores().filter(|store| !base.has_store(*store) && !next.is_non_voter(*store));
         if 2 * joiners.count() >= newest.members().len() || chain.live().len() > MAX_UNFINISHED {
             return Err(SuccessorError::Unfinished { unfinished });
         }
         return Ok(SuccessorKind::Change);
     }
 
-    if *next.spec() == successor(newest) {
+    if *next.spec() == newest.next_spec() {
         return Ok(SuccessorKind::Same);
     }
     let restores_owners = has_same_owners(base, next) && !has_same_owners(base, newest);
@@ -172,12 +171,12 @@ pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), S
 pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
     let base = &chain.live()[0];
     let newest = chain.newest();
-    let mut spec = successor(newest);
+    let mut spec = newest.next_spec();
 
     let labels: BTreeSet<&str> = base.regions().collect();
     let mut members = newest.members().to_vec();
     for member in &mut members {
-        if let Some(before) = base.member_by_store(member.store).map(|index| base.member(index)) {
+        if let Some(before) = base.member_with(member.store) {
             member.region = before.region.clone();
             member.zone = before.zone.clone();
             member.weight = before.weight;
@@ -194,7 +193,7 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
     let filled = if owners.into_iter().all(stays) {
         base.clone()
     } else {
-        let old = members.iter().filter(|member| base.member_by_store(member.store).is_some());
+        let old = members.iter().filter(|member| base.has_store(member.store));
         planner::plan_without(base, old.cloned().collect(), &members.iter().map(|member| member.store).collect())?
     };
 
@@ -270,7 +269,7 @@ fn without_leaving(layout: &Layout) -> Result<Layout, LayoutError> {
 /// Builds the successor that has only `members`, which must include all owners.
 pub(super) fn with_same_owners(layout: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
     let regions = layout.spec().regions.iter().map(|table| reindex_owners(layout, table, &members)).collect();
-    layout.with_spec(LayoutSpec { regions, members, ..successor(layout) })
+    layout.with_spec(LayoutSpec { regions, members, ..layout.next_spec() })
 }
 
 impl ChainView<'_> {
@@ -294,12 +293,12 @@ impl ChainView<'_> {
 
 /// Builds the successor in which the same members, in the same order, have other names or addresses.
 pub(crate) fn readdress(newest: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
-    newest.with_spec(LayoutSpec { members, ..successor(newest) })
+    newest.with_spec(LayoutSpec { members, ..newest.next_spec() })
 }
 
 /// Builds an identical successor of the newest layout.
 pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
-    Ok(chain.newest().with_spec(successor(chain.newest()))?)
+    Ok(chain.newest().with_spec(chain.newest().next_spec())?)
 }
 
 /// Returns whether `next` changes buckets or their indexes, but no member or owner list.
@@ -329,16 +328,6 @@ fn with_n_of(settings: &BucketSettings, before: &BucketSettings) -> BucketSettin
     let mut settings = settings.clone();
     settings.set_replica_counts(before.n, before.n_in_region.clone());
     settings
-}
-
-/// Returns the content of `newest` as the next version.
-pub(in crate::protocol::ring) fn successor(newest: &Layout) -> LayoutSpec {
-    LayoutSpec {
-        version: newest.version() + 1,
-        parent: newest.hash(),
-        cluster: Some(newest.cluster()),
-        ..newest.spec().clone()
-    }
 }
 
 /// Converts an owner table of `layout` to indexes into `members`, which must contain all its owners.

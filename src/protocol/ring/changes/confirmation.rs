@@ -103,7 +103,7 @@ impl<'a> ChainView<'a> {
 
     /// Returns whether every gainer of `layout`, and every other member that is not optional, is synced to it.
     pub(super) fn are_gainers_synced(&self, layout: &Layout) -> bool {
-        let members = layout.members().iter().map(|member| member.store);
+        let members = layout.stores();
         let is_synced = |store: &StoreId| self.trackers.of(*store).synced.contains(&layout.version());
         let unsynced: BTreeSet<StoreId> = members.filter(|store| !is_synced(store)).collect();
         unsynced.iter().all(|store| self.is_optional(*store))

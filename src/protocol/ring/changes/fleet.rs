@@ -124,7 +124,7 @@ impl Layout {
     pub(super) fn into_fleet(self, founded_at: Wall) -> Result<Self, LayoutError> {
         let fleet = Some(FleetState { founded_at, branch: 0, losses: 0, mark: LossMark::Open });
         let trailer = Trailer { fleet, ..Trailer::new() };
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Makes this layout the first of a new branch. Does nothing outside a fleet.
@@ -150,7 +150,7 @@ impl Layout {
         let Some(mut trailer) = self.trailer().cloned() else { return Ok(self) };
         trailer.lowest_release = trailer.lowest_release.max(Release::LOSS_SCOPES);
         trailer.loss_scope = Some(scope);
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Exempts a bucket that this layout creates from the losses so far. Every member must be able to read a scope.
@@ -161,7 +161,7 @@ impl Layout {
         let partitions = |is_closed| Partitions::matching(self.grid(), &|_| is_closed);
         let total = || LossScope { since: fleet.losses, default: partitions(true), buckets: BTreeMap::new() };
         trailer.loss_scope.get_or_insert_with(total).buckets.insert(bucket.clone(), partitions(false));
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Changes the fleet's state. Its mark then applies to all stores.
@@ -171,7 +171,7 @@ impl Layout {
         };
         trailer.fleet = trailer.fleet.map(change);
         trailer.loss_scope = None;
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 }
 

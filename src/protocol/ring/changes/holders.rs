@@ -80,7 +80,7 @@ impl FormerHolders {
             let current = owners(live, *partition);
             list.extend(&holders(&dropped, *partition) - &holders(live, *partition));
             list.extend(&owners(&dropped, *partition) - &current);
-            list.retain(|store| chain.newest().member_by_store(*store).is_some());
+            list.retain(|store| chain.newest().has_store(*store));
             current.contains(&me)
         });
     }
@@ -88,8 +88,8 @@ impl FormerHolders {
     /// Returns the members of `newest`, other than the owners, that may have data from a dropped layout.
     pub(crate) fn of(&self, newest: &Layout, partition: PartitionId) -> BTreeSet<StoreId> {
         let list = self.lists.get(&partition);
-        let members = newest.members().iter().map(|member| member.store);
-        let listed: BTreeSet<StoreId> = members.filter(|store| list.is_none_or(|list| list.contains(store))).collect();
+        let listed: BTreeSet<StoreId> =
+            newest.stores().filter(|store| list.is_none_or(|list| list.contains(store))).collect();
         &listed - &partition_owners(newest, partition)
     }
 }

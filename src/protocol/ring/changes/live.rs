@@ -177,7 +177,7 @@ impl<'a> ChainView<'a> {
 
     /// Returns the members that the change to a live layout waits for.
     pub(super) fn awaited_members(&self, layout: &Layout) -> Vec<StoreId> {
-        let mut members: Vec<StoreId> = self.chain.newest().members().iter().map(|member| member.store).collect();
+        let mut members: Vec<StoreId> = self.chain.newest().stores().collect();
         if members.iter().any(|store| self.is_optional(*store)) {
             let movers = self.movers(layout).all;
             members.retain(|store| !self.is_optional(*store) || movers.contains(store));

@@ -35,7 +35,7 @@ impl Movers {
             return;
         }
 
-        let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
+        let is_usable = |store| !removed.contains(&store) && newer.has_store(store);
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
             if has_nothing_to_move(older, newer, bucket.as_ref()) {
                 continue;

@@ -295,15 +295,14 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
         return Err(PlanError::Nothing);
     }
 
-    let stores = newest.members().iter().map(|member| member.store);
-    let down = stores.filter(|store| !is_up(view, facts, *store)).collect();
+    let down = newest.stores().filter(|store| !is_up(view, facts, *store)).collect();
     let (next, replaced) = if changes.abort {
         (abort(view, facts, changes)?, BTreeMap::new())
     } else {
         let (members, replaced) = apply_member_changes(view, facts, changes)?;
         let next = planner::plan_without(newest, members, &down)?;
         if !view.is_complete() && !only_replaces(changes) {
-            if let Some(joiner) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
+            if let Some(joiner) = next.members().iter().find(|member| !newest.has_store(member.store)) {
                 return Err(SuccessorError::Joins { unfinished: newest.version(), store: joiner.store }.into());
             }
             return Err(SuccessorError::Unfinished { unfinished: newest.version() }.into());
@@ -344,7 +343,7 @@ fn build_plan(
 #[must_use]
 pub fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risks {
     let newest = view.chain.newest();
-    let joins = |store| newest.member_by_store(store).is_none();
+    let joins = |store| !newest.has_store(store);
     let thin = risk::unavailable_partitions(next, |store| joins(store) || is_up(view, facts, store));
     Risks { thin, loses: data_loss_of_successor(view, facts.unsynced, next, &[(view.me, view.own().sync_ack)]) }
 }
@@ -359,8 +358,7 @@ pub fn data_loss_of_successor(
     pledges: &[Pledge],
 ) -> Vec<ReplicaShortfall> {
     let newest = view.chain.newest();
-    let stores = newest.members().iter().map(|member| member.store);
-    let gone: BTreeSet<StoreId> = stores.filter(|store| next.member_by_store(*store).is_none()).collect();
+    let gone: BTreeSet<StoreId> = newest.stores().filter(|store| !next.has_store(*store)).collect();
     if gone.is_empty() {
         return Vec::new();
     }
@@ -411,7 +409,7 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
     let mut skipped = resolve_dead_members(view, facts, &changes.remove)?;
     // The operator gives up on the joiners that are down.
     let base = &view.chain.live()[0];
-    let joiners = newest.members().iter().map(|m| m.store).filter(|store| base.member_by_store(*store).is_none());
+    let joiners = newest.stores().filter(|store| !base.has_store(*store));
     let kept = change::abort(view.chain, &skipped);
     skipped.extend(joiners.filter(|store| !is_up(view, facts, *store)));
     let removed = change::abort(view.chain, &skipped)?;
@@ -510,7 +508,7 @@ fn apply_member_changes(
 
 /// Returns whether the member needs a nonzero weight. Only one that was already leaving may keep weight 0.
 fn requires_weight(view: ChainView<'_>, changes: &Changes, member: &Member) -> bool {
-    let before = view.chain.newest().member_by_store(member.store).map(|index| view.chain.newest().member(index));
+    let before = view.chain.newest().member_with(member.store);
     let named = changes.weights.keys().any(|name| matches_name_or_id(member, name));
     named || before.is_none_or(|before| before.weight > 0)
 }

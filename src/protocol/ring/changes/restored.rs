@@ -146,9 +146,7 @@ mod tests {
         for (member, copied) in newest.members().iter().zip(layout.members()) {
             assert_eq!((member.node, &member.name), (copied.node, &copied.name));
             assert_eq!(one.member(copied.store), Some(member));
-            assert!(
-                one.chain.removed_stores().contains(&copied.store) && layout.member_by_store(member.store).is_none()
-            );
+            assert!(one.chain.removed_stores().contains(&copied.store) && !layout.has_store(member.store));
         }
         assert_eq!(Chain::decode(&one.chain.encode()).as_ref(), Ok(&one.chain));
         let cluster = |restored: &RestoredLayouts| restored.chain.newest().cluster();

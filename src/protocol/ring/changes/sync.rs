@@ -150,7 +150,7 @@ impl ChainView<'_> {
             let version = layout.version();
             own.ack >= version
                 && !own.synced.contains(&version)
-                && layout.member_by_store(self.me).is_some()
+                && layout.has_store(self.me)
                 && layout.grid().partitions().all(|partition| {
                     placements
                         .iter()

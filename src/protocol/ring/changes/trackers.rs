@@ -122,7 +122,7 @@ impl Trackers {
 
     /// Bounds the table by dropping stores in no retained layout and versions that are no longer live.
     pub fn prune(&mut self, chain: &Chain) {
-        let listed = |store: &StoreId| chain.layouts().iter().any(|layout| layout.member_by_store(*store).is_some());
+        let listed = |store: &StoreId| chain.layouts().iter().any(|layout| layout.has_store(*store));
         self.progress.retain(|store, _| listed(store));
         self.progress.values_mut().for_each(|tracker| tracker.forget_before(chain.live_from()));
         self.confirmations.retain(|store, _| listed(store));

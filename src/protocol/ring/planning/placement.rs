@@ -53,7 +53,7 @@ impl<'a> Placement<'a> {
     ) -> Self {
         let targets = shape.targets(width);
         let bounds = (1..=width).map(|n| shape.bounds(&targets[n - 1], n).loads).collect();
-        let everywhere = (1..=width).map(|n| groups_owning_all_partitions(shape, &targets[n - 1], n)).collect();
+        let required_groups = (1..=width).map(|n| groups_owning_all_partitions(shape, &targets[n - 1], n)).collect();
 
         let mut loads = vec![vec![0; shape.len()]; width];
         for (index, owner) in old.iter().enumerate().filter(|(_, owner)| **owner != FREE) {
@@ -61,20 +61,20 @@ impl<'a> Placement<'a> {
         }
 
         let zone_caps = (1..=width).map(|n| shape.zone_cap(n)).collect();
-        let owned = vec![Vec::new(); shape.len()];
+        let at_position = vec![Vec::new(); shape.len()];
         let lists = old.clone();
         Self {
             shape,
             stores,
             width,
             zone_caps,
-            required_groups: everywhere,
+            required_groups,
             bounds,
             loads,
             old,
             lists,
             position: 0,
-            at_position: owned,
+            at_position,
             restricted: Vec::new(),
         }
     }
@@ -146,6 +146,10 @@ impl<'a> Placement<'a> {
 
     fn is_above(&self, member: usize, bound: LoadBound) -> bool {
         self.load(member) > self.bound(member, bound) && !self.at_position[member].is_empty()
+    }
+
+    fn members_below(&self, bound: LoadBound) -> Vec<usize> {
+        (0..self.shape.len()).filter(|member| self.is_below(*member, bound)).collect()
     }
 
     fn is_below(&self, member: usize, bound: LoadBound) -> bool {
@@ -321,7 +325,7 @@ impl<'a> Placement<'a> {
 
     /// Moves partitions directly from overloaded to underloaded members, cheapest first.
     fn move_directly(&mut self, from: LoadBound, to: LoadBound) {
-        let recipients: Vec<usize> = (0..self.shape.len()).filter(|member| self.is_below(*member, to)).collect();
+        let recipients = self.members_below(to);
         let mut ways = BinaryHeap::new();
         for donor in (0..self.shape.len()).filter(|member| self.is_above(*member, from)) {
             for partition in &self.at_position[donor] {
@@ -353,7 +357,7 @@ impl<'a> Placement<'a> {
     /// Shifts one unit of load from `donors` to an underloaded member along a shortest augmenting path. Returns `false`
     /// if there is none.
     fn move_along_path(&mut self, donors: Vec<usize>, to: LoadBound) -> bool {
-        let recipients: Vec<usize> = (0..self.shape.len()).filter(|member| self.is_below(*member, to)).collect();
+        let recipients = self.members_below(to);
         if recipients.is_empty() {
             return false;
         }
@@ -371,10 +375,7 @@ impl<'a> Placement<'a> {
                     return true;
                 }
 
-                let (near, far) = unreached.into_iter().partition(|member| self.is_eligible(partition, *member));
-                unreached = far;
-                let near: Vec<usize> = near;
-                for member in near {
+                for member in unreached.extract_if(.., |member| self.is_eligible(partition, *member)) {
                     reached_by[member] = Some(partition);
                     queue.push_back(self.at_position[member].clone());
                 }

@@ -65,13 +65,7 @@ pub(in crate::protocol::ring) fn plan_without(
     down: &BTreeSet<StoreId>,
 ) -> Result<Layout, LayoutError> {
     let left_out = down.iter().copied().filter(|store| current.awaits_partitions(*store)).collect();
-    let spec = LayoutSpec {
-        version: current.version() + 1,
-        parent: current.hash(),
-        cluster: Some(current.cluster()),
-        ..current.spec().clone()
-    };
-    current.with_spec(assign_owners(Some(current), spec, members, &left_out))
+    current.with_spec(assign_owners(Some(current), current.next_spec(), members, &left_out))
 }
 
 fn assign_owners(

@@ -99,8 +99,7 @@ fn add_region_stats(before: Option<&Layout>, layout: &Layout, table: &RegionOwne
         for partition in layout.grid().partitions() {
             let owners = table.first_owners(partition, n);
             let stores_before = owner_stores(before, &table.region, partition, at.n);
-            let stays =
-                |store: &StoreId| layout.member_by_store(*store).is_some_and(|index| layout.member(index).weight > 0);
+            let stays = |store: &StoreId| layout.member_with(*store).is_some_and(|member| member.weight > 0);
             let kept: BTreeSet<StoreId> = stores_before.iter().copied().filter(stays).collect();
             must_gain += usize::from(n).saturating_sub(kept.len());
             for store in &kept {

@@ -17,7 +17,7 @@
 use thiserror::Error;
 
 use super::bucket_id::{BucketId, KindCode};
-use crate::protocol::ring::{BucketKind, BucketSettings, Layout, LayoutError, LayoutSpec, Mode, Role};
+use crate::protocol::ring::{BucketKind, BucketSettings, Layout, LayoutError, Mode, Role};
 use crate::protocol::types::Bucket;
 
 pub use crate::protocol::ring::compat::buckets_aliases::*;
@@ -204,12 +204,11 @@ pub(crate) fn set_with_kind(
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
     if before.is_configured() {
         let bucket = bucket.clone();
-        let current = before;
-        if current.mode != wanted.mode || KindCode::of(current.kind()) != KindCode::of(kind) {
-            return Err(BucketError::Mode { bucket, is: current.mode_name() });
+        if before.mode != wanted.mode || KindCode::of(before.kind()) != KindCode::of(kind) {
+            return Err(BucketError::Mode { bucket, is: before.mode_name() });
         }
-        if current.role != wanted.role {
-            return Err(BucketError::Role { bucket, is: current.role.as_str() });
+        if before.role != wanted.role {
+            return Err(BucketError::Role { bucket, is: before.role.as_str() });
         }
     }
 
@@ -294,13 +293,7 @@ pub(super) fn successor_with_bucket(
     bucket: &Bucket,
     settings: BucketSettings,
 ) -> Result<Layout, BucketError> {
-    let mut spec = LayoutSpec {
-        version: newest.version() + 1,
-        parent: newest.hash(),
-        cluster: Some(newest.cluster()),
-        ..newest.spec().clone()
-    };
-
+    let mut spec = newest.next_spec();
     let is_created = settings.is_configured() && !newest.settings(bucket).is_configured();
     let is_new_name = spec.buckets.insert(bucket.clone(), settings).is_none();
     if is_created && spec.buckets.values().filter(|settings| settings.is_configured()).count() > BUCKETS_MAX {

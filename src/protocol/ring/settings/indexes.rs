@@ -86,7 +86,7 @@ impl Layout {
         let mut trailer = self.trailer().cloned().unwrap_or_else(Trailer::new);
         change(&mut trailer.indexes);
         trailer.indexes.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
-        Self::with_trailer(change::successor(self), Some(trailer))
+        Self::with_trailer(self.next_spec(), Some(trailer))
     }
 
     pub(in crate::protocol::ring) fn with_indexes_of(self, other: &Self) -> Result<Self, LayoutError> {
@@ -95,7 +95,7 @@ impl Layout {
         }
         let trailer =
             Trailer { indexes: other.indexes().to_vec(), ..self.trailer().cloned().unwrap_or_else(Trailer::new) };
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Returns the indexes that a layout with `spec` inherits. A deleted bucket loses them, and a purge renews their IDs.

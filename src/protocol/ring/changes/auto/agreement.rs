@@ -39,7 +39,7 @@ impl Observations {
         let votes: Vec<&Self> = voters.iter().filter_map(|(_, store)| reports.get(store)).collect();
 
         let mut agreed = Self::default();
-        for store in chain.newest().members().iter().map(|member| member.store) {
+        for store in chain.newest().stores() {
             let mut times: Vec<Duration> = votes.iter().filter_map(|vote| vote.down.get(&store).copied()).collect();
             times.sort_unstable_by(|one, other| other.cmp(one));
             agreed.down.extend(times.get(majority - 1).map(|time| (store, *time)));
@@ -60,8 +60,7 @@ impl Observations {
         let steady = reports.iter().filter(|(store, _)| !self.unsteady.contains(store));
         let mut vetoed: BTreeSet<StoreId> = steady.flat_map(|(_, report)| &report.unsteady).copied().collect();
         vetoed.extend(self.broken_links(reports).flat_map(<[StoreId; 2]>::from));
-        let members = chain.newest().members().iter().map(|member| member.store);
-        vetoed.extend(members.filter(|store| !reports.contains_key(store)));
+        vetoed.extend(chain.newest().stores().filter(|store| !reports.contains_key(store)));
         self.unsteady.extend(vetoed);
         self
     }

@@ -54,7 +54,7 @@ pub(crate) fn abort_if_harmful(
     }
 
     let down = seen.down_for_at_least(newest, ABORT_AFTER);
-    let is_available = |store| newest.member_by_store(store).is_some() && !down.contains(&store);
+    let is_available = |store| newest.has_store(store) && !down.contains(&store);
     let reason = if !down.is_empty() && loses_quorum(base, newest, is_available) {
         Rescue::NoQuorum
     } else if !stalled.is_empty() && view.movers(newest).all.is_disjoint(&down) {
@@ -65,7 +65,7 @@ pub(crate) fn abort_if_harmful(
 
     // In a layout without a trailer, joiners that stay members become voters.
     let leaves_majority = 2 * down.len() < newest.members().len();
-    let is_joiner = |store: &StoreId| base.member_by_store(*store).is_none() && !newest.is_non_voter(*store);
+    let is_joiner = |store: &StoreId| !base.has_store(*store) && !newest.is_non_voter(*store);
     let removed = down.iter().copied().filter(|store| !leaves_majority && is_joiner(store)).collect();
     let layout = restore_owners(view, seen, &removed)?;
 

@@ -30,7 +30,7 @@ fn auto_change(
     let (proposal, declined) = next_auto_change(ChainView { chain, trackers, me: store(1) }, &seen);
     let stores = |layout: Layout| {
         chain.check_successor(&layout).expect("the proposed layout is a valid successor");
-        layout.members().iter().map(|member| member.store).collect()
+        layout.stores().collect()
     };
     (proposal.map(|(reason, layout)| (reason, stores(layout))), declined)
 }

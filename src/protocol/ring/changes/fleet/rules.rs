@@ -89,8 +89,7 @@ pub(crate) fn can_spare(view: ChainView<'_>, stores: &BTreeSet<StoreId>) -> bool
 pub(crate) fn next_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>) -> Option<Removal> {
     let own = seen.reports.get(&view.me)?;
     let newest = view.chain.newest();
-    let missing: BTreeSet<StoreId> =
-        own.missing.keys().copied().filter(|store| newest.member_by_store(*store).is_some()).collect();
+    let missing: BTreeSet<StoreId> = own.missing.keys().copied().filter(|store| newest.has_store(*store)).collect();
     if missing.is_empty() {
         None
     } else if own.has_majority {
@@ -147,7 +146,7 @@ fn must_force(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTreeSet<
             && report.missing.keys().eq(missing)
             && report.missing.values().all(|absence| absence.is_gone && absence.duration >= seen.remove_after)
     };
-    let mut survivors = newest.members().iter().map(|member| member.store).filter(|store| !missing.contains(store));
+    let mut survivors = newest.stores().filter(|store| !missing.contains(store));
     !is_majority(view.chain, |voter| !missing.contains(&voter))
         && survivors.all(|store| store >= view.me && seen.reports.get(&store).is_some_and(agrees))
 }

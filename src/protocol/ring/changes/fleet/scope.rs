@@ -109,8 +109,7 @@ impl RegionalCopy {
     pub(crate) fn extend(&mut self, newest: &Layout, all: &[Self]) {
         let has_stopped = |store| all.iter().any(|copy| copy.source == store);
         let has_copy = |store| all.iter().any(|copy| copy.source == self.source && copy.holder == store);
-        let members = newest.members().iter().map(|member| member.store);
-        let mut in_region = members.filter(|store| newest.region_of(*store) == newest.region_of(self.source));
+        let mut in_region = newest.stores().filter(|store| newest.region_of(*store) == newest.region_of(self.source));
         if self.until_layout == Some(newest.version()) && in_region.all(|store| has_stopped(store) || has_copy(store)) {
             self.until_layout = None;
         }

@@ -16,8 +16,8 @@ fn fleet(numbers: &[u128]) -> Chain {
 /// Returns the removal that the lowest of the `survivors` finds due, if all of them see the others as `absence`.
 fn removal(chain: &Chain, survivors: &[u128], absence: Absence) -> Option<Removal> {
     let survivors: BTreeSet<StoreId> = survivors.iter().copied().map(store).collect();
-    let members = chain.newest().members().iter().map(|member| member.store);
-    let missing = members.filter(|store| !survivors.contains(store)).map(|store| (store, absence)).collect();
+    let missing =
+        chain.newest().stores().filter(|store| !survivors.contains(store)).map(|store| (store, absence)).collect();
     let report = Report { history: chain.newest().fleet_history(), missing, ..Report::default() };
     let mut reports: Reports = survivors.iter().map(|store| (*store, report.clone())).collect();
     let me = *survivors.first().unwrap();

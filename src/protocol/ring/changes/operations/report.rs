@@ -256,7 +256,7 @@ fn format_replica_counts(settings: &BucketSettings) -> String {
 
 /// Iterates over the members of `next`, then those it removes.
 fn old_and_new_members<'a>(newest: &'a Layout, next: &'a Layout) -> impl Iterator<Item = &'a Member> {
-    let gone = newest.members().iter().filter(|member| next.member_by_store(member.store).is_none());
+    let gone = newest.members().iter().filter(|member| !next.has_store(member.store));
     next.members().iter().chain(gone)
 }
 
@@ -279,7 +279,7 @@ fn transitions_of(
     replaced: &BTreeMap<StoreId, StoreId>,
     store: StoreId,
 ) -> Vec<MemberTransition> {
-    let find = |layout: &Layout, store| layout.member_by_store(store).map(|index| layout.member(index).clone());
+    let find = |layout: &Layout, store| layout.member_with(store).cloned();
     let (old, new) = match (find(newest, store), find(next, store)) {
         (Some(old), Some(new)) => (old, new),
         (None, Some(new)) => {

@@ -275,7 +275,7 @@ fn only_abort_and_remove_are_allowed_during_a_change() {
     let reverted = fixture.plan(&Changes { remove: names(&[2]), ..abort() }).unwrap();
     assert_eq!(reverted.next.members().len(), 3);
     let still_down = fixture.plan(&abort()).unwrap();
-    assert!(still_down.next.member_by_store(store(2)).is_some(), "an existing member is only removed on request");
+    assert!(still_down.next.has_store(store(2)), "an existing member is only removed on request");
 }
 
 #[test]

@@ -44,7 +44,7 @@ fn a_join_is_aborted_only_if_it_takes_a_quorum_away() {
 fn a_failed_joiner_that_would_vote_is_removed_if_the_voters_need_that() {
     let (_, layout) = apply(ABORT, &joining(3, 4), &[2, 4], ABORT_AFTER).unwrap();
     assert_eq!(layout.member_by_store(store(4)), None);
-    assert!(layout.member_by_store(store(2)).is_some());
+    assert!(layout.has_store(store(2)));
 }
 
 #[test]
