@@ -38,9 +38,8 @@ impl<'a> SimpleQuorum<'a> {
     pub(crate) fn result(self, local: ReplicaReply, rules: &MergeRules) -> (QuorumRead, Option<Digest>) {
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let Group { layout, members, need, .. } = self.group;
-        let answered = number(*need);
         let needed = number(*need);
-        let counted = Counted { answered, needed, n: number(members.len()), layout: *layout, sloppy: 0 };
+        let counted = Counted { answered: needed, needed, n: number(members.len()), layout: *layout, sloppy: 0 };
 
         let ReplicaReply::Record(object, digest) = local else {
             return (QuorumRead { object: None, counted, divergent: false }, None);

@@ -29,8 +29,7 @@ impl Fallbacks {
     pub fn new(regions: impl IntoIterator<Item = (Vec<StoreId>, Vec<StoreId>)>) -> Self {
         let convert = |(owners, free)| RegionFallbacks { owners, free };
         let mut regions: Vec<RegionFallbacks> = regions.into_iter().map(convert).collect();
-        let owners: Vec<StoreId> = regions.iter().flat_map(|region| region.owners.clone()).collect();
-        let mut seen = owners.clone();
+        let mut seen: Vec<StoreId> = regions.iter().flat_map(|region| region.owners.clone()).collect();
         for region in &mut regions {
             region.free.retain(|store| {
                 let new = !seen.contains(store);

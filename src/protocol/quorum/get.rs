@@ -288,16 +288,13 @@ impl GetCore {
     /// R others.
     pub fn on_hedge(&mut self, now: Mono) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
-        let pending: Vec<_> =
-            self.members.iter().filter(|m| matches!(m.state, QueryState::Sent { .. })).map(|m| m.id).collect();
+        let pending = self.pending();
         match &self.phase {
-            Phase::Querying if pending.len() == 1 && self.own == pending.first().copied() => {
+            Phase::Querying if self.own.is_some_and(|own| pending == [own]) => {
                 self.query_until_quorum(now, true, &mut actions);
             }
             Phase::Querying => {
-                let spare = |m: &Member| {
-                    matches!(m.state, QueryState::NotSent) && self.tally.needs_response_from(m.id, |_| false)
-                };
+                let spare = |m: &Member| m.is_unsent() && self.tally.needs_response_from(m.id, |_| false);
                 if let Some(index) = self.members.iter().position(spare) {
                     self.query(index, now, true, &mut actions);
                 }
@@ -306,8 +303,7 @@ impl GetCore {
                 let result = result.clone();
                 // Avoid replicas with an outstanding read: they are the slow ones.
                 let spare = |m: &Member| m.sent.is_none() && hold.needs_response_from(m.id, |_| false);
-                let silent = |m: &Member| matches!(m.state, QueryState::Sent { .. });
-                let other = self.members.iter().position(|m| spare(m) && !silent(m));
+                let other = self.members.iter().position(|m| spare(m) && !m.is_pending());
                 if let Some(index) = other.or_else(|| self.members.iter().position(spare)) {
                     self.send_repair(index, &result, true, &mut actions);
                 }
@@ -355,7 +351,7 @@ impl GetCore {
     /// Returns whether the read is decided and has no outstanding requests or repairs.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !matches!(m.state, QueryState::Sent { .. }))
+        self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !m.is_pending())
     }
 
     /// Returns whether the data received so far covers the session floor, or `None` without a floor.
@@ -396,6 +392,11 @@ impl GetCore {
 
     fn position(&self, id: StoreId) -> Option<usize> {
         self.members.iter().position(|member| member.id == id)
+    }
+
+    /// Returns the replicas whose reply is outstanding.
+    fn pending(&self) -> Vec<StoreId> {
+        self.members.iter().filter(|member| member.is_pending()).map(|member| member.id).collect()
     }
 
     /// Counts a successful response and merges its object.
@@ -448,17 +449,10 @@ impl GetCore {
 
     /// Queries enough replicas to reach R, assuming that pending requests succeed. A hedge assumes that they do not.
     fn query_until_quorum(&mut self, now: Mono, hedged: bool, actions: &mut Vec<GetAction>) {
-        let mut pending: Vec<_> =
-            self.members.iter().filter(|m| matches!(m.state, QueryState::Sent { .. })).map(|m| m.id).collect();
-        if hedged {
-            pending.clear();
-        }
-
+        let mut pending = if hedged { Vec::new() } else { self.pending() };
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            if matches!(member.state, QueryState::NotSent)
-                && self.tally.needs_response_from(member.id, |id| pending.contains(&id))
-            {
+            if member.is_unsent() && self.tally.needs_response_from(member.id, |id| pending.contains(&id)) {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
             }
@@ -479,13 +473,12 @@ impl GetCore {
         actions: &mut Vec<GetAction>,
     ) {
         let mut hold = Tally::new(self.hold.clone());
-        let voted = self.members.iter().filter(|member| matches!(member.state, QueryState::Responded(_)));
+        let voted = self.members.iter().filter(|member| member.has_responded());
         voted.for_each(|member| hold.record_success(member.id));
 
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            let votes =
-                matches!(member.state, QueryState::NotSent) && self.tally.requirement().members().contains(&member.id);
+            let votes = member.is_unsent() && self.tally.requirement().members().contains(&member.id);
             if votes && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
@@ -496,9 +489,7 @@ impl GetCore {
     /// Returns whether the responses cover the session floor or all owners have responded.
     fn meets_floor(&self) -> bool {
         let Some(ReadFloor { owners, .. }) = &self.floor else { return true };
-        let voted = |owner: &StoreId| {
-            self.position(*owner).is_some_and(|index| matches!(self.members[index].state, QueryState::Responded(_)))
-        };
+        let voted = |owner: &StoreId| self.position(*owner).is_some_and(|index| self.members[index].has_responded());
         self.covers_floor() == Some(true) || owners.iter().all(voted)
     }
 
@@ -508,7 +499,7 @@ impl GetCore {
         let places: Vec<usize> = owners.iter().filter_map(|owner| self.position(*owner)).collect();
 
         for &index in &places {
-            if matches!(self.members[index].state, QueryState::NotSent) {
+            if self.members[index].is_unsent() {
                 self.widened = true;
                 self.query(index, now, false, actions);
             }
@@ -519,7 +510,7 @@ impl GetCore {
             recorder.widened();
         }
 
-        if !places.iter().any(|index| matches!(self.members[*index].state, QueryState::Sent { .. })) {
+        if !places.iter().any(|index| self.members[*index].is_pending()) {
             self.fail(now, GetFailure::SessionUnmet, actions);
         }
     }
@@ -556,28 +547,32 @@ impl GetCore {
             QuorumVerdict::Hopeless => self.fail(now, GetFailure::NotMended, actions),
             QuorumVerdict::Open => {
                 let hold = hold.clone();
-                // A pending read may show that the replica already has the result.
-                let awaited = |m: &&Member| m.repairs > 0 || matches!(m.state, QueryState::Sent { .. });
-                let mut pending: Vec<_> = self.members.iter().filter(awaited).map(|m| m.id).collect();
+                self.repair_until_quorum(&result, &hold, actions);
+            }
+        }
+    }
 
-                for index in 0..self.members.len() {
-                    if self.members[index].is_stale(&result, &self.rules) {
-                        pending.push(self.members[index].id);
-                        self.send_repair(index, &result, true, actions);
-                    }
-                }
+    /// Repairs the stale replicas, and as many others as `hold` needs if all outstanding requests succeed.
+    fn repair_until_quorum(&mut self, result: &Arc<Object>, hold: &Tally, actions: &mut Vec<GetAction>) {
+        // A pending read may show that the replica already has the result.
+        let awaited = |m: &&Member| m.repairs > 0 || m.is_pending();
+        let mut pending: Vec<_> = self.members.iter().filter(awaited).map(|m| m.id).collect();
+        for index in 0..self.members.len() {
+            if self.members[index].is_stale(result, &self.rules) {
+                pending.push(self.members[index].id);
+                self.send_repair(index, result, true, actions);
+            }
+        }
 
-                // Try replicas that were not queried before those that failed.
-                let last_resort = |member: &Member| matches!(member.state, QueryState::Failed { .. });
-                for last in [false, true] {
-                    for index in 0..self.members.len() {
-                        let member = &self.members[index];
-                        let untried = member.sent.is_none() && last_resort(member) == last;
-                        if untried && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
-                            pending.push(member.id);
-                            self.send_repair(index, &result, true, actions);
-                        }
-                    }
+        // Try replicas that were not queried before those that failed.
+        let last_resort = |member: &Member| matches!(member.state, QueryState::Failed { .. });
+        for last in [false, true] {
+            for index in 0..self.members.len() {
+                let member = &self.members[index];
+                let untried = member.sent.is_none() && last_resort(member) == last;
+                if untried && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
+                    pending.push(member.id);
+                    self.send_repair(index, result, true, actions);
                 }
             }
         }
@@ -626,14 +621,24 @@ impl GetCore {
     fn decide(&mut self, now: Mono) {
         self.phase = Phase::Decided;
         if let Some(recorder) = &mut self.recorder {
-            let members = &self.members;
-            recorder
-                .decided(now, |id| members.iter().any(|m| m.id == id && matches!(m.state, QueryState::Responded(_))));
+            recorder.decided(now, |id| self.members.iter().any(|m| m.id == id && m.has_responded()));
         }
     }
 }
 
 impl Member {
+    fn is_unsent(&self) -> bool {
+        matches!(self.state, QueryState::NotSent)
+    }
+
+    fn is_pending(&self) -> bool {
+        matches!(self.state, QueryState::Sent { .. })
+    }
+
+    fn has_responded(&self) -> bool {
+        matches!(self.state, QueryState::Responded(_))
+    }
+
     /// Returns whether the replica's response includes all of `object`.
     fn holds(&self, object: &Object, rules: &MergeRules) -> bool {
         matches!(&self.state, QueryState::Responded(Some(stored)) if includes(stored, object, rules))
@@ -641,7 +646,7 @@ impl Member {
 
     /// Returns whether the replica's response lacks part of `object` and no repair covering it has been sent.
     fn is_stale(&self, object: &Object, rules: &MergeRules) -> bool {
-        matches!(self.state, QueryState::Responded(_))
+        self.has_responded()
             && !self.holds(object, rules)
             && !self.sent.as_ref().is_some_and(|sent| includes(sent, object, rules))
     }

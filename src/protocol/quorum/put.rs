@@ -113,21 +113,19 @@ impl PutCore {
                 states.push((owner, AckState::Sent));
             }
         }
-        let owners = states;
+
         let mut recorder = recorder.map(Box::new);
         if let Some(recorder) = &mut recorder {
-            recorder.expect(owners.iter().map(|(id, _)| *id));
+            recorder.expect(states.iter().map(|(id, _)| *id));
         }
-        let fallbacks = Fallbacks::default();
-        let assignments = Vec::new();
-        let queried = Vec::new();
+
         Self {
             tally: Tally::durable(requirement, durable),
             own,
-            owners,
-            fallbacks,
-            assignments,
-            used_fallbacks: queried,
+            owners: states,
+            fallbacks: Fallbacks::default(),
+            assignments: Vec::new(),
+            used_fallbacks: Vec::new(),
             decided: false,
             recorder,
         }
@@ -201,12 +199,7 @@ impl PutCore {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == from)?;
         let owner = assignment.owner;
         if assignment.state == AckState::Acked {
-            if self.tally.is_fully_acked(owner) {
-                return None;
-            }
-            // This affects only the layouts that the fallback has not acknowledged.
-            self.tally.failed(owner);
-            return self.decide(now, None);
+            return self.on_failed_after_ack(now, owner);
         }
 
         assignment.state = AckState::Failed(reason);
@@ -218,8 +211,7 @@ impl PutCore {
             return Some(next);
         }
 
-        let failed = self.owners.iter().any(|(id, copy)| *id == owner && matches!(copy, AckState::Failed(_)));
-        if failed && !self.has_fallback(owner) {
+        if self.failed().any(|failed| failed == owner) && !self.has_fallback(owner) {
             self.tally.failed(owner);
         }
         self.decide(now, None)
@@ -253,11 +245,7 @@ impl PutCore {
     pub fn on_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         if *copy == AckState::Acked {
-            if self.tally.is_fully_acked(from) {
-                return None;
-            }
-            self.tally.failed(from);
-            return self.decide(now, None);
+            return self.on_failed_after_ack(now, from);
         }
 
         *copy = AckState::Failed(reason);
@@ -272,6 +260,16 @@ impl PutCore {
         if !self.has_fallback(from) {
             self.tally.failed(from);
         }
+        self.decide(now, None)
+    }
+
+    /// Counts a failure of `owner` or its fallback only in the layouts that an earlier ack did not name.
+    fn on_failed_after_ack(&mut self, now: Mono, owner: StoreId) -> Option<PutAction> {
+        if self.tally.is_fully_acked(owner) {
+            return None;
+        }
+
+        self.tally.failed(owner);
         self.decide(now, None)
     }
 
@@ -311,8 +309,7 @@ impl PutCore {
 
         self.tally = self.tally.with_requirement(requirement);
         self.assignments.retain(|assignment| fallbacks.stores().any(|store| store == assignment.fallback));
-        let queried = &self.used_fallbacks;
-        self.fallbacks = fallbacks.only(|store| !queried.contains(&store));
+        self.fallbacks = fallbacks.only(|store| !self.used_fallbacks.contains(&store));
 
         for owner in owners.into_iter().chain(self.tally.requirement().members().to_vec()) {
             if self.owners.iter().all(|(id, _)| *id != owner) {
@@ -323,10 +320,14 @@ impl PutCore {
             }
         }
 
-        if let Some(action) = self.decide(now, None) {
-            return vec![action];
+        match self.decide(now, None) {
+            Some(action) => vec![action],
+            None => self.send_again(now),
         }
+    }
 
+    /// Sends the write again to every fallback and owner whose ack is missing in some live layout.
+    fn send_again(&mut self, now: Mono) -> Vec<PutAction> {
         let mut actions = Vec::new();
         for assignment in &mut self.assignments {
             let layouts = self.tally.requirement().layouts_of(assignment.owner);
@@ -337,6 +338,7 @@ impl PutCore {
                 actions.push(PutAction::Hint { to: assignment.fallback, owner: assignment.owner, layouts });
             }
         }
+
         for (id, copy) in &mut self.owners {
             let layouts = self.tally.requirement().layouts_of(*id);
             // Owners outside the quorum still need the write, but one ack is enough.
@@ -380,12 +382,12 @@ impl PutCore {
 
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {
-            let owners = &self.owners;
-            let assignments = &self.assignments;
             let is_acked_fallback = |id| {
-                assignments.iter().any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
+                self.assignments
+                    .iter()
+                    .any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
             };
-            recorder.decided(now, |id| owners.contains(&(id, AckState::Acked)) || is_acked_fallback(id));
+            recorder.decided(now, |id| self.owners.contains(&(id, AckState::Acked)) || is_acked_fallback(id));
         }
         Some(action)
     }

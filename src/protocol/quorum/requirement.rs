@@ -159,12 +159,7 @@ impl Requirement {
         match groups.iter().find(|group| group.live < group.required) {
             // A member came up between the two counts.
             None => Ok(()),
-            Some(short) => {
-                let required = short.required;
-                let live = short.live;
-                let n = short.n;
-                Err(Unavailable { required, live, n, groups })
-            }
+            Some(&GroupUp { required, live, n, .. }) => Err(Unavailable { required, live, n, groups }),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::quorum::{NoVote, Requirement};
+use crate::protocol::quorum::{Group, NoVote, Requirement};
 use crate::protocol::types::{PartitionId, StoreId};
 
 /// A partition that could not be listed because too few replicas responded.
@@ -23,20 +23,38 @@ struct PartitionCover {
 }
 
 impl PartitionCover {
+    fn has_failed(&self, store: StoreId) -> bool {
+        self.failed.iter().any(|(failed, _)| *failed == store)
+    }
+
+    fn is_untried(&self, store: StoreId) -> bool {
+        !self.queried.contains(&store) && !self.has_failed(store)
+    }
+
+    fn is_short(&self, group: &Group) -> bool {
+        group.members.iter().filter(|member| self.queried.contains(member)).count() < group.need
+    }
+
     /// Returns whether `store` is untried and belongs to a group that needs more replicas.
     fn needs_replica(&self, store: StoreId) -> bool {
-        let open = !self.queried.contains(&store) && !self.failed.iter().any(|(failed, _)| *failed == store);
-        open && self.requirement.groups().iter().any(|group| {
-            group.members.contains(&store)
-                && group.members.iter().filter(|member| self.queried.contains(member)).count() < group.need
-        })
+        self.is_untried(store)
+            && self.requirement.groups().iter().any(|group| group.members.contains(&store) && self.is_short(group))
     }
 
     fn is_met(&self) -> bool {
-        self.requirement
-            .groups()
-            .iter()
-            .all(|group| group.members.iter().filter(|member| self.queried.contains(member)).count() >= group.need)
+        !self.requirement.groups().iter().any(|group| self.is_short(group))
+    }
+
+    /// Fails the untried replicas that are down, and becomes a gap if too few are left.
+    fn exclude_down(&mut self, up: impl Fn(StoreId) -> bool) {
+        for &member in self.requirement.members() {
+            if self.is_untried(member) && !up(member) {
+                self.failed.push((member, NoVote::Unreachable));
+            }
+        }
+
+        let left = |group: &Group| group.members.iter().filter(|member| !self.has_failed(**member)).count();
+        self.is_gap |= self.requirement.groups().iter().any(|group| left(group) < group.need);
     }
 }
 
@@ -83,20 +101,7 @@ impl Cover {
         let mut left: Vec<PartitionId> = Vec::with_capacity(partitions.len());
         for &partition in partitions {
             let row = &mut self.rows[partition.0 as usize];
-            for &member in row.requirement.members() {
-                let open = !row.queried.contains(&member) && !row.failed.iter().any(|(failed, _)| *failed == member);
-                if open && !up(member) {
-                    row.failed.push((member, NoVote::Unreachable));
-                }
-            }
-
-            let failed = |store: &StoreId| row.failed.iter().any(|(failed, _)| failed == store);
-            let short = row
-                .requirement
-                .groups()
-                .iter()
-                .any(|group| group.members.iter().filter(|member| !failed(member)).count() < group.need);
-            row.is_gap |= short;
+            row.exclude_down(&up);
             if !row.is_gap {
                 left.push(partition);
             }
@@ -140,7 +145,7 @@ impl Cover {
     pub fn fail(&mut self, partition: PartitionId, store: StoreId, reason: NoVote) {
         let row = &mut self.rows[partition.0 as usize];
         row.queried.retain(|queried| *queried != store);
-        if !row.failed.iter().any(|(failed, _)| *failed == store) {
+        if !row.has_failed(store) {
             row.failed.push((store, reason));
         }
     }

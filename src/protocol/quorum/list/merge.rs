@@ -55,22 +55,24 @@ impl<T> Merge<T> {
         at
     }
 
-    /// Adds the stream's current position to `order`.
+    /// Returns the stream's entry in `order`, unless it is exhausted.
+    fn position(&self, index: usize) -> Option<(Bytes, StreamPosition, usize)> {
+        let Stream { buffered, whole } = &self.streams[index];
+        match buffered.front() {
+            Some((key, _)) => Some((key.clone(), StreamPosition::At, index)),
+            None => Some((whole.clone()?, StreamPosition::After, index)),
+        }
+    }
+
     fn insert_position(&mut self, index: usize) {
-        let Stream { buffered: fed, whole } = &self.streams[index];
-        match (fed.front(), whole) {
-            (Some((key, _)), _) => drop(self.order.insert((key.clone(), StreamPosition::At, index))),
-            (None, Some(whole)) => drop(self.order.insert((whole.clone(), StreamPosition::After, index))),
-            (None, None) => {}
+        if let Some(position) = self.position(index) {
+            self.order.insert(position);
         }
     }
 
     fn remove_position(&mut self, index: usize) {
-        let Stream { buffered: fed, whole } = &self.streams[index];
-        match (fed.front(), whole) {
-            (Some((key, _)), _) => drop(self.order.remove(&(key.clone(), StreamPosition::At, index))),
-            (None, Some(whole)) => drop(self.order.remove(&(whole.clone(), StreamPosition::After, index))),
-            (None, None) => {}
+        if let Some(position) = self.position(index) {
+            self.order.remove(&position);
         }
     }
 
