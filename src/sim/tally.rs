@@ -249,58 +249,65 @@ fn never_seen(counts: impl IntoIterator<Item = (&'static str, u64)>) -> Vec<&'st
 
 impl fmt::Display for SimStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            operations,
+            answered,
+            unknown,
+            lives,
+            incarnations,
+            siblings,
+            read_repairs,
+            hedges,
+            handovers,
+            quarantines,
+            rollbacks,
+            replays,
+            commit_failures,
+            clashes,
+            wipes,
+            copies,
+            stops,
+            exchanges,
+            equals,
+            changes,
+            layouts,
+            replicas,
+            damaged,
+            unflushed,
+            rolled_back,
+            restored,
+            retries,
+            refused,
+            transfers,
+            forgotten,
+            collected,
+            retired,
+            too_old,
+            hints,
+            hints_replayed,
+            hints_dropped,
+            stand_ins,
+            stood_in,
+            sloppy_reads,
+            widened,
+            unmet,
+            forced,
+        } = self;
+
         write!(
             f,
-            "{} operations ({} succeeded, {} unknown), {} process runs, {} new incarnations, {} sibling writes, \
-             {} read repairs, {} hedges, {} forwarded requests, {} quarantines, {} rollbacks detected, {} \
-             replays, {} failed commits, {} dot clashes, {} wipes, {} copies, {} clean stops, {} gossip \
-             exchanges ({} with equal views, {} updates), {} layout changes ({} of N), {} records damaged, {} \
-             power cuts and {} rollbacks during churn ({} to old backups), {} layout retries, {} layout \
-             refusals, {} transfers, {} objects cleaned up, {} tombstones collected, {} context entries pruned, \
-             {} states refused by GC, {} hints ({} replayed, {} dropped), {} fallback acks ({} writes \
-             coordinated by fallbacks), {} sloppy reads, {} floors met by extra reads, {} unmet; forced: {:?}",
-            self.operations,
-            self.answered,
-            self.unknown,
-            self.lives,
-            self.incarnations,
-            self.siblings,
-            self.read_repairs,
-            self.hedges,
-            self.handovers,
-            self.quarantines,
-            self.rollbacks,
-            self.replays,
-            self.commit_failures,
-            self.clashes,
-            self.wipes,
-            self.copies,
-            self.stops,
-            self.exchanges,
-            self.equals,
-            self.changes,
-            self.layouts,
-            self.replicas,
-            self.damaged,
-            self.unflushed,
-            self.rolled_back,
-            self.restored,
-            self.retries,
-            self.refused,
-            self.transfers,
-            self.forgotten,
-            self.collected,
-            self.retired,
-            self.too_old,
-            self.hints,
-            self.hints_replayed,
-            self.hints_dropped,
-            self.stand_ins,
-            self.stood_in,
-            self.sloppy_reads,
-            self.widened,
-            self.unmet,
-            self.forced
+            "{operations} operations ({answered} succeeded, {unknown} unknown), {lives} process runs, \
+             {incarnations} new incarnations, {siblings} sibling writes, {read_repairs} read repairs, {hedges} \
+             hedges, {handovers} forwarded requests, {quarantines} quarantines, {rollbacks} rollbacks detected, \
+             {replays} replays, {commit_failures} failed commits, {clashes} dot clashes, {wipes} wipes, {copies} \
+             copies, {stops} clean stops, {exchanges} gossip exchanges ({equals} with equal views, {changes} \
+             updates), {layouts} layout changes ({replicas} of N), {damaged} records damaged, {unflushed} power \
+             cuts and {rolled_back} rollbacks during churn ({restored} to old backups), {retries} layout retries, \
+             {refused} layout refusals, {transfers} transfers, {forgotten} objects cleaned up, {collected} \
+             tombstones collected, {retired} context entries pruned, {too_old} states refused by GC, {hints} hints \
+             ({hints_replayed} replayed, {hints_dropped} dropped), {stand_ins} fallback acks ({stood_in} writes \
+             coordinated by fallbacks), {sloppy_reads} sloppy reads, {widened} floors met by extra reads, {unmet} \
+             unmet; forced: {forced:?}"
         )
     }
 }

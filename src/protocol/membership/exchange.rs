@@ -149,7 +149,6 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
     let mut open: Vec<(usize, &[Entry])> = Vec::new();
     for lack in &missing {
         let changes = lack.state.after(lack.base);
-        let entries = Vec::new();
         // Add the first change together with the header, which alone is useless for an already known run.
         let weight = HEADER + changes.first().map_or(0, Entry::wire_size);
         if weight > left {
@@ -157,8 +156,13 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         }
 
         left -= weight;
-        let mut delta =
-            NodeDelta { node: lack.node, life: lack.state.process_run(), base: lack.base, age: lack.age, entries };
+        let mut delta = NodeDelta {
+            node: lack.node,
+            life: lack.state.process_run(),
+            base: lack.base,
+            age: lack.age,
+            entries: Vec::new(),
+        };
         if let Some((first, rest)) = changes.split_first() {
             delta.entries.push(first.clone());
             open.push((nodes.len(), rest));

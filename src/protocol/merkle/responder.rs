@@ -131,31 +131,23 @@ impl<'a> MerkleResponder<'a> {
                 names.truncate(max);
 
                 let answer = MerkleAnswer::Keys { marks, names };
-                match self.bytes_left.checked_sub(answer.size()) {
-                    None => Some(MerkleAnswer::NoRoom),
-                    Some(capacity) => {
-                        self.bytes_left = capacity;
-                        Some(answer)
-                    }
-                }
+                let Some(left) = self.bytes_left.checked_sub(answer.size()) else { return Some(MerkleAnswer::NoRoom) };
+                self.bytes_left = left;
+                Some(answer)
             }
         }
     }
 }
 
 fn is_well_formed(request: &MerkleRequest) -> bool {
-    let mut count = 0;
-    let mut questions = request.parts.iter().flat_map(|(_, questions)| questions);
-    let plain = questions.all(|question| {
-        count += 1;
-        match question {
-            MerkleQuery::Children { node, .. } => node.children().is_some(),
-            MerkleQuery::Keys { node, prints } => !node.is_above_leaves() && prints.len() <= KEYS_MAX,
-        }
-    });
+    let questions = || request.parts.iter().flat_map(|(_, questions)| questions);
+    let is_valid = |question: &MerkleQuery| match question {
+        MerkleQuery::Children { node, .. } => node.children().is_some(),
+        MerkleQuery::Keys { node, prints } => !node.is_above_leaves() && prints.len() <= KEYS_MAX,
+    };
 
-    plain
-        && count <= NODES_MAX
+    questions().all(is_valid)
+        && questions().count() <= NODES_MAX
         && request.terms.is_within_limits()
         && request.parts.iter().all(|(_, questions)| !questions.is_empty())
 }

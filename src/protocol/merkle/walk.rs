@@ -178,7 +178,6 @@ impl Walk {
                 continue;
             };
 
-            let first = request.parts.last().is_none_or(|(partition, _)| *partition != open.partition);
             let Some(left) = capacity.checked_sub(question.size(self.params.width)) else {
                 self.open.push(open);
                 continue;
@@ -186,7 +185,7 @@ impl Walk {
             capacity = left;
 
             match request.parts.last_mut() {
-                Some((_, questions)) if !first => questions.push(question),
+                Some((partition, questions)) if *partition == open.partition => questions.push(question),
                 _ => request.parts.push((open.partition, vec![question])),
             }
             self.sent.push(SentQuery { open, keys });

@@ -461,62 +461,72 @@ impl RegionOwners {
 
 /// Checks the layout invariants that the encoding does not enforce.
 fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<(), LayoutError> {
-    let rule = |kept: bool, broken: &dyn Fn() -> String| {
-        if kept { Ok(()) } else { Err(LayoutError::Unsound(broken())) }
-    };
-    rule(spec.version >= 1, &|| "versions count from 1".into())?;
-    rule((spec.version == 1) == spec.cluster.is_none(), &|| {
+    rule(spec.version >= 1, || "versions count from 1".into())?;
+    rule((spec.version == 1) == spec.cluster.is_none(), || {
         "the cluster id must be absent in layout 1 and present in all others".into()
     })?;
-    rule((spec.version == 1) == (spec.parent == LayoutHash::default()), &|| "only layout 1 has no parent".into())?;
+    rule((spec.version == 1) == (spec.parent == LayoutHash::default()), || "only layout 1 has no parent".into())?;
     let limits = 1..=REPLICAS_LIMIT;
-    rule(limits.contains(&usize::from(spec.replicas_max)), &|| format!("replicas_max must be 1 to {REPLICAS_LIMIT}"))?;
-    rule(fits_text_limit(&spec.cluster_name), &|| "the cluster's name is too long".into())?;
+    rule(limits.contains(&usize::from(spec.replicas_max)), || format!("replicas_max must be 1 to {REPLICAS_LIMIT}"))?;
+    rule(fits_text_limit(&spec.cluster_name), || "the cluster's name is too long".into())?;
 
+    check_members(spec, non_voters)?;
+    check_regions(spec, non_voters)?;
+    check_buckets(spec)
+}
+
+fn rule(kept: bool, broken: impl FnOnce() -> String) -> Result<(), LayoutError> {
+    if kept { Ok(()) } else { Err(LayoutError::Unsound(broken())) }
+}
+
+fn check_members(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<(), LayoutError> {
     let members = &spec.members;
-    rule((1..=MEMBERS_MAX).contains(&members.len()), &|| {
+    rule((1..=MEMBERS_MAX).contains(&members.len()), || {
         format!("there must be 1 to {MEMBERS_MAX} members, not {}", members.len())
     })?;
-    rule(members.is_sorted_by(|a, b| a.node < b.node), &|| "members must be unique and sorted by node id".into())?;
+    rule(members.is_sorted_by(|a, b| a.node < b.node), || "members must be unique and sorted by node id".into())?;
 
     let mut stores = BTreeSet::new();
     let mut names = BTreeSet::new();
     let mut addresses = BTreeSet::new();
     for member in members {
         let named = || format!("member {}", member.name);
-        rule(stores.insert(member.store), &|| format!("{}: duplicate store id", named()))?;
-        rule(names.insert(&member.name), &|| format!("{}: duplicate name", named()))?;
-        rule(addresses.insert(&member.peer_address), &|| format!("{}: duplicate peer address", named()))?;
-        rule(spec.version > 1 || member.weight >= 1, &|| {
+        rule(stores.insert(member.store), || format!("{}: duplicate store id", named()))?;
+        rule(names.insert(&member.name), || format!("{}: duplicate name", named()))?;
+        rule(addresses.insert(&member.peer_address), || format!("{}: duplicate peer address", named()))?;
+        rule(spec.version > 1 || member.weight >= 1, || {
             format!("{}: weight 0 marks a leaving member and is not allowed in layout 1", named())
         })?;
         let texts = [&member.name, &member.region, &member.zone, &member.peer_address, &member.client_address];
-        rule(texts.iter().all(|part| fits_text_limit(part)), &|| {
+        rule(texts.iter().all(|part| fits_text_limit(part)), || {
             format!("{}: a name, label or address exceeds {TEXT_MAX} bytes", named())
         })?;
     }
-    rule(non_voters.is_subset(&stores), &|| "a non-voter is not a member".into())?;
+    rule(non_voters.is_subset(&stores), || "a non-voter is not a member".into())
+}
 
+fn check_regions(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<(), LayoutError> {
     // A region whose join was aborted has no owners.
     let has_table = |member: &Member| spec.regions.iter().any(|table| table.region == member.region);
     let is_placed = |member: &Member| !non_voters.contains(&member.store) || has_table(member);
-    let stay = members.iter().filter(|member| member.weight > 0 && is_placed(member));
+    let stay = spec.members.iter().filter(|member| member.weight > 0 && is_placed(member));
     let labels: BTreeSet<&str> = stay.map(|member| member.region.as_str()).collect();
-    rule(!labels.is_empty(), &|| "every member is leaving (weight 0); at least one must stay".into())?;
+    rule(!labels.is_empty(), || "every member is leaving (weight 0); at least one must stay".into())?;
     let tables = spec.regions.iter().map(|table| table.region.as_str());
-    rule(tables.eq(labels.iter().copied()), &|| {
+    rule(tables.eq(labels.iter().copied()), || {
         "regions must be sorted and match those of the non-leaving members".into()
     })?;
-    for table in &spec.regions {
-        check_owners(spec, table)?;
-    }
 
+    spec.regions.iter().try_for_each(|table| check_owners(spec, table))
+}
+
+fn check_buckets(spec: &LayoutSpec) -> Result<(), LayoutError> {
     check_settings(&spec.default_bucket)?;
-    rule(spec.default_bucket.id == 0, &|| "the default bucket's id must be 0".into())?;
+    rule(spec.default_bucket.id == 0, || "the default bucket's id must be 0".into())?;
     let mut ids = BTreeSet::from([0]);
     for (bucket, settings) in &spec.buckets {
         check_settings(settings)?;
-        rule(ids.insert(settings.id), &|| format!("bucket {bucket}: duplicate id"))?;
+        rule(ids.insert(settings.id), || format!("bucket {bucket}: duplicate id"))?;
     }
     Ok(())
 }
@@ -553,11 +563,7 @@ fn check_settings(settings: &BucketSettings) -> Result<(), LayoutError> {
         && regions.len() <= usize::from(u8::MAX)
         && regions.iter().all(|(region, _)| fits_text_limit(region))
         && regions.is_sorted_by(|a, b| a.0 < b.0);
-    if sound {
-        Ok(())
-    } else {
-        Err(LayoutError::Unsound(format!("invalid replica settings of bucket id {}", settings.id)))
-    }
+    rule(sound, || format!("invalid replica settings of bucket id {}", settings.id))
 }
 
 fn fits_text_limit(text: &str) -> bool {

@@ -73,8 +73,12 @@ impl Report {
 
     /// Decodes a heartbeat's state. Returns `None` if the sender's release sends no report.
     pub(crate) fn from_bits(bits: u32) -> Option<Self> {
+        if bits & PRESENT == 0 {
+            return None;
+        }
+
         let delay = |shift: u32| Duration::from_millis((bits >> shift & DELAY_MASK).pow(2).into());
-        (bits & PRESENT != 0).then(|| Self {
+        Some(Self {
             cause: match bits >> CAUSE_SHIFT & 3 {
                 0 => None,
                 1 => Some(Cause::SlowDisk),

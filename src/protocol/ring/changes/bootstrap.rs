@@ -160,11 +160,10 @@ impl Bootstrap {
         directory: DirectoryContents,
         StartOptions { fleet_time, lowest_release, cluster_exists }: StartOptions,
     ) -> (Self, BootstrapStep) {
-        let state = State::Fresh;
         let mut this = Self {
             me,
             params,
-            state,
+            state: State::Fresh,
             chain: None,
             round: 0,
             probe_results: BTreeMap::new(),
@@ -281,8 +280,7 @@ impl Bootstrap {
         if let ProbeResult::Ring(chain) = &result
             && chain.newest().has_member(self.me.node, self.me.store)
         {
-            let chain = chain.clone();
-            return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain));
+            return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain.clone()));
         }
 
         self.probe_results.insert(seed.to_owned(), result);

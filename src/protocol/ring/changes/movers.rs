@@ -37,20 +37,17 @@ impl Movers {
 
         let is_usable = |store| !removed.contains(&store) && newer.has_store(store);
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
-            if has_nothing_to_move(older, newer, bucket.as_ref()) {
+            let bucket = bucket.as_ref();
+            if has_nothing_to_move(older, newer, bucket) {
                 continue;
             }
             for partition in newer.grid().partitions() {
-                if ordered_owners(older, partition, bucket.as_ref()).eq(ordered_owners(
-                    newer,
-                    partition,
-                    bucket.as_ref(),
-                )) {
+                if ordered_owners(older, partition, bucket).eq(ordered_owners(newer, partition, bucket)) {
                     continue;
                 }
 
-                let before = replicas_of(older, partition, bucket.as_ref());
-                let after = replicas_of(newer, partition, bucket.as_ref());
+                let before = replicas_of(older, partition, bucket);
+                let after = replicas_of(newer, partition, bucket);
                 self.all.extend(before.stores().filter(|store| !after.contains(*store)));
                 for owner in after.stores() {
                     let Some(sources) = sources_of(&before, &after, owner, is_usable) else { continue };
