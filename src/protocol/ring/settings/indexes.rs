@@ -3,7 +3,6 @@
 use crate::protocol::index::{
     IndexError, IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name,
 };
-use crate::protocol::ring::changes::change;
 use crate::protocol::ring::trailer::Trailer;
 use crate::protocol::ring::{BucketKind, Layout, LayoutError, LayoutSpec};
 use crate::protocol::types::Bucket;
@@ -124,6 +123,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::ring::changes::chain::tests::founded;
+    use crate::protocol::ring::changes::change;
     use crate::protocol::ring::changes::restored::restored;
     use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, delete, purge, set};
     use crate::protocol::ring::trailer::tests::admitting;
