@@ -136,47 +136,21 @@ impl SimStats {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        self.operations += other.operations;
-        self.answered += other.answered;
-        self.unknown += other.unknown;
-        self.lives += other.lives;
-        self.incarnations += other.incarnations;
-        self.siblings += other.siblings;
-        self.read_repairs += other.read_repairs;
-        self.hedges += other.hedges;
-        self.handovers += other.handovers;
-        self.quarantines += other.quarantines;
-        self.rollbacks += other.rollbacks;
-        self.replays += other.replays;
-        self.commit_failures += other.commit_failures;
-        self.clashes += other.clashes;
-        self.wipes += other.wipes;
-        self.copies += other.copies;
-        self.stops += other.stops;
-        self.exchanges += other.exchanges;
-        self.equals += other.equals;
-        self.changes += other.changes;
-        self.layouts += other.layouts;
-        self.replicas += other.replicas;
-        self.damaged += other.damaged;
-        self.unflushed += other.unflushed;
-        self.rolled_back += other.rolled_back;
-        self.restored += other.restored;
-        self.retries += other.retries;
-        self.refused += other.refused;
-        self.transfers += other.transfers;
-        self.forgotten += other.forgotten;
-        self.collected += other.collected;
-        self.retired += other.retired;
-        self.too_old += other.too_old;
-        self.hints += other.hints;
-        self.hints_replayed += other.hints_replayed;
-        self.hints_dropped += other.hints_dropped;
-        self.stand_ins += other.stand_ins;
-        self.stood_in += other.stood_in;
-        self.sloppy_reads += other.sloppy_reads;
-        self.widened += other.widened;
-        self.unmet += other.unmet;
+        macro_rules! add {
+            ($($count:ident),*) => { $(self.$count += other.$count;)* };
+        }
+
+        add!(operations, answered, unknown, lives, incarnations);
+        add!(siblings, read_repairs, hedges, handovers);
+        add!(quarantines, rollbacks, replays, commit_failures, clashes);
+        add!(wipes, copies, stops);
+        add!(exchanges, equals, changes);
+        add!(layouts, replicas, damaged, unflushed, rolled_back, restored);
+        add!(retries, refused, transfers, forgotten);
+        add!(collected, retired, too_old);
+        add!(hints, hints_replayed, hints_dropped);
+        add!(stand_ins, stood_in, sloppy_reads, widened, unmet);
+
         for (name, times) in &other.forced {
             *self.forced.entry(name).or_default() += times;
         }
@@ -201,8 +175,7 @@ impl SimStats {
             ("directory rollbacks", self.rolled_back),
             ("rollback proofs", self.rollbacks),
         ];
-        let counted = often.into_iter().chain(rare.into_iter().filter(|_| seeds >= 200));
-        counted.filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        if seeds >= 200 { never_seen(often.into_iter().chain(rare)) } else { never_seen(often) }
     }
 
     /// Lists the events expected in the `Everything` scenario that never occurred.
@@ -218,7 +191,7 @@ impl SimStats {
             ("collected tombstones", self.collected),
             ("pruned entries", self.retired),
         ];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected with sloppy quorums that never occurred.
@@ -230,7 +203,7 @@ impl SimStats {
             ("sloppy reads", self.sloppy_reads),
             ("replayed hints", self.hints_replayed),
         ];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected with client sessions that never occurred.
@@ -238,7 +211,7 @@ impl SimStats {
     pub fn missing_session_events(&self) -> Vec<&'static str> {
         let counted =
             [("widened reads", self.widened), ("unmet floors", self.unmet), ("forwarded requests", self.handovers)];
-        counted.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted)
     }
 
     /// Lists the events expected in ordinary runs that never occurred.
@@ -265,64 +238,76 @@ impl SimStats {
         ];
         let forced = rare::PATHS.iter().map(|(name, _)| *name).chain([rare::LAG]);
         let forced = forced.map(|name| (name, self.forced.get(name).copied().unwrap_or(0)));
-        counted.into_iter().chain(forced).filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+        never_seen(counted.into_iter().chain(forced))
     }
+}
+
+/// Returns the names of the events whose count is zero.
+fn never_seen(counts: impl IntoIterator<Item = (&'static str, u64)>) -> Vec<&'static str> {
+    counts.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
 }
 
 impl fmt::Display for SimStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            operations,
+            answered,
+            unknown,
+            lives,
+            incarnations,
+            siblings,
+            read_repairs,
+            hedges,
+            handovers,
+            quarantines,
+            rollbacks,
+            replays,
+            commit_failures,
+            clashes,
+            wipes,
+            copies,
+            stops,
+            exchanges,
+            equals,
+            changes,
+            layouts,
+            replicas,
+            damaged,
+            unflushed,
+            rolled_back,
+            restored,
+            retries,
+            refused,
+            transfers,
+            forgotten,
+            collected,
+            retired,
+            too_old,
+            hints,
+            hints_replayed,
+            hints_dropped,
+            stand_ins,
+            stood_in,
+            sloppy_reads,
+            widened,
+            unmet,
+            forced,
+        } = self;
+
         write!(
             f,
-            "{} operations ({} succeeded, {} unknown), {} process runs, {} new incarnations, {} sibling writes, \
-             {} read repairs, {} hedges, {} forwarded requests, {} quarantines, {} rollbacks detected, {} \
-             replays, {} failed commits, {} dot clashes, {} wipes, {} copies, {} clean stops, {} gossip \
-             exchanges ({} with equal views, {} updates), {} layout changes ({} of N), {} records damaged, {} \
-             power cuts and {} rollbacks during churn ({} to old backups), {} layout retries, {} layout \
-             refusals, {} transfers, {} objects cleaned up, {} tombstones collected, {} context entries pruned, \
-             {} states refused by GC, {} hints ({} replayed, {} dropped), {} fallback acks ({} writes \
-             coordinated by fallbacks), {} sloppy reads, {} floors met by extra reads, {} unmet; forced: {:?}",
-            self.operations,
-            self.answered,
-            self.unknown,
-            self.lives,
-            self.incarnations,
-            self.siblings,
-            self.read_repairs,
-            self.hedges,
-            self.handovers,
-            self.quarantines,
-            self.rollbacks,
-            self.replays,
-            self.commit_failures,
-            self.clashes,
-            self.wipes,
-            self.copies,
-            self.stops,
-            self.exchanges,
-            self.equals,
-            self.changes,
-            self.layouts,
-            self.replicas,
-            self.damaged,
-            self.unflushed,
-            self.rolled_back,
-            self.restored,
-            self.retries,
-            self.refused,
-            self.transfers,
-            self.forgotten,
-            self.collected,
-            self.retired,
-            self.too_old,
-            self.hints,
-            self.hints_replayed,
-            self.hints_dropped,
-            self.stand_ins,
-            self.stood_in,
-            self.sloppy_reads,
-            self.widened,
-            self.unmet,
-            self.forced
+            "{operations} operations ({answered} succeeded, {unknown} unknown), {lives} process runs, \
+             {incarnations} new incarnations, {siblings} sibling writes, {read_repairs} read repairs, {hedges} \
+             hedges, {handovers} forwarded requests, {quarantines} quarantines, {rollbacks} rollbacks detected, \
+             {replays} replays, {commit_failures} failed commits, {clashes} dot clashes, {wipes} wipes, {copies} \
+             copies, {stops} clean stops, {exchanges} gossip exchanges ({equals} with equal views, {changes} \
+             updates), {layouts} layout changes ({replicas} of N), {damaged} records damaged, {unflushed} power \
+             cuts and {rolled_back} rollbacks during churn ({restored} to old backups), {retries} layout retries, \
+             {refused} layout refusals, {transfers} transfers, {forgotten} objects cleaned up, {collected} \
+             tombstones collected, {retired} context entries pruned, {too_old} states refused by GC, {hints} hints \
+             ({hints_replayed} replayed, {hints_dropped} dropped), {stand_ins} fallback acks ({stood_in} writes \
+             coordinated by fallbacks), {sloppy_reads} sloppy reads, {widened} floors met by extra reads, {unmet} \
+             unmet; forced: {forced:?}"
         )
     }
 }

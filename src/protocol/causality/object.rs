@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Dot, RecentRequests, VersionVector};
-use crate::protocol::types::{ActorId, Stamp, Wall, invariant};
+use crate::protocol::types::{ActorId, Stamp, Wall, invariant, whole_millis};
 
 /// Value and metadata stored by one write. It is a tombstone if `value` is `None`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -108,7 +108,7 @@ impl Horizon {
     /// object without coordination (modelled in `tests/models/expiry.rs`).
     #[must_use]
     pub fn is_past(self, now: Wall, drift: Duration) -> bool {
-        let drift = u64::try_from(drift.as_millis()).unwrap_or(u64::MAX);
+        let drift = whole_millis(drift);
         self != Self::NOTHING && self.0.saturating_add(drift) <= now.0 && self != Self::INFINITE
     }
 }
@@ -172,6 +172,11 @@ impl Object {
         &self.siblings
     }
 
+    /// Iterates over the payloads of all siblings.
+    pub(crate) fn payloads(&self) -> impl Iterator<Item = &Payload> + Clone {
+        self.siblings.iter().flat_map(|sibling| &sibling.payloads)
+    }
+
     /// Returns the maximum expiry time of the versions that the context covers.
     #[must_use]
     pub const fn horizon(&self) -> Horizon {
@@ -213,8 +218,7 @@ impl Object {
 
     /// Returns whether the object's visible values depend on the time.
     pub(crate) fn has_expiry(&self) -> bool {
-        let mut payloads = self.siblings.iter().flat_map(|sibling| &sibling.payloads);
-        payloads.any(|payload| payload.expires_at > Some(super::mergeable::LONG_AGO))
+        self.payloads().any(|payload| payload.expires_at > Some(super::mergeable::LONG_AGO))
     }
 
     /// Returns whether a sibling that a write had not seen may call for a second round of that write (I-REPLACE).
@@ -255,11 +259,13 @@ impl Object {
             !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
         };
         let gone = |sibling: &Sibling| sibling.payloads.iter().all(gone);
-        (self.siblings.iter().any(gone) && !self.is_register()).then(|| {
-            let mut left = self.clone();
-            left.siblings.retain(|sibling| !gone(sibling));
-            left
-        })
+        if !self.siblings.iter().any(gone) || self.is_register() {
+            return None;
+        }
+
+        let mut left = self.clone();
+        left.siblings.retain(|sibling| !gone(sibling));
+        Some(left)
     }
 
     /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
@@ -280,6 +286,7 @@ impl Object {
         if left.siblings.is_empty() && !self.siblings.is_empty() {
             return Some(Self::new());
         }
+
         let retired: Vec<Dot> = left.unused_entries().filter(|entry| entries.contains(entry)).collect();
         left.context.remove_entries(&retired);
         (left.siblings.len() < self.siblings.len() || !retired.is_empty()).then_some(left)
@@ -290,6 +297,7 @@ impl Object {
         if self == other {
             return Merged::default();
         }
+
         let (merged, clashes) = self.merged(other, rules);
         let changed = merged != *self;
         *self = merged;
@@ -323,6 +331,7 @@ impl Object {
                 }
             }
         }
+
         let mut merged = Self {
             context: self.context.clone(),
             siblings,
@@ -350,11 +359,13 @@ impl Object {
     /// are never merged, so siblings from before a bucket became `lww` stay on disk until the next write.
     #[must_use]
     pub fn resolved_by_lww(&self, rules: &MergeRules) -> Option<Self> {
-        (rules.last_write_wins && self.siblings.len() > 1).then(|| {
-            let mut settled = self.clone();
-            settled.apply_rules(rules);
-            settled
-        })
+        if !rules.last_write_wins || self.siblings.len() <= 1 {
+            return None;
+        }
+
+        let mut resolved = self.clone();
+        resolved.apply_rules(rules);
+        Some(resolved)
     }
 
     /// Drops the siblings that lose by rank or last-write-wins, and trims the recent request IDs. Runs after every write

@@ -144,25 +144,32 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
         let at = random % missing.len() as u64;
         missing.rotate_left(usize::try_from(at).unwrap_or(0));
     }
+
     let mut nodes: Vec<NodeDelta> = Vec::new();
     let mut open: Vec<(usize, &[Entry])> = Vec::new();
     for lack in &missing {
         let changes = lack.state.after(lack.base);
-        let entries = Vec::new();
         // Add the first change together with the header, which alone is useless for an already known run.
         let weight = HEADER + changes.first().map_or(0, Entry::wire_size);
         if weight > left {
             continue;
         }
+
         left -= weight;
-        let mut delta =
-            NodeDelta { node: lack.node, life: lack.state.process_run(), base: lack.base, age: lack.age, entries };
+        let mut delta = NodeDelta {
+            node: lack.node,
+            life: lack.state.process_run(),
+            base: lack.base,
+            age: lack.age,
+            entries: Vec::new(),
+        };
         if let Some((first, rest)) = changes.split_first() {
             delta.entries.push(first.clone());
             open.push((nodes.len(), rest));
         }
         nodes.push(delta);
     }
+
     while !open.is_empty() {
         open.retain_mut(|(node, rest)| {
             let Some((next, later)) = rest.split_first().filter(|(next, _)| next.wire_size() <= left) else {

@@ -213,34 +213,39 @@ impl GossipView {
     pub fn answer_digest(&self, digest: &Digest, random: u64, now: Mono) -> (Push, Vec<GossipEvent>) {
         let mut theirs: Vec<DigestEntry> = digest.known.iter().take(KNOWN_MAX).copied().collect();
         theirs.sort_unstable();
+
         let mut missing = Vec::new();
         let mut wants = Vec::new();
         let mut events = Vec::new();
+        let unlisted = |node, entry| {
+            if digest.scope.has(node) { self.missing_state(node, entry, DigestEntry::unknown(node), now) } else { None }
+        };
         let mut mine = self.states.iter().peekable();
         for known in theirs {
             while let Some((node, entry)) = mine.next_if(|(node, _)| **node < known.node) {
-                missing.extend(
-                    self.missing_state(*node, entry, DigestEntry::unknown(*node), now)
-                        .filter(|_| digest.scope.has(*node)),
-                );
+                missing.extend(unlisted(*node, entry));
             }
+
             let entry = mine.next_if(|(node, _)| **node == known.node).map(|(_, entry)| entry);
             if known.node == self.me {
                 events.extend(self.check_for_own_rollback(known.life, known.version));
             }
+
             let position =
                 entry.map_or(DigestEntry::unknown(known.node), |entry| DigestEntry::of(known.node, &entry.state));
-            if let Some(entry) = entry.filter(|_| position.position() > known.position()) {
+            if let Some(entry) = entry
+                && position.position() > known.position()
+            {
                 missing.extend(self.missing_state(known.node, entry, known, now));
             } else if position.position() < known.position() && known.node != self.me && !self.is_removed(known.node) {
                 wants.push(position);
             }
         }
+
         for (node, entry) in mine {
-            missing.extend(
-                self.missing_state(*node, entry, DigestEntry::unknown(*node), now).filter(|_| digest.scope.has(*node)),
-            );
+            missing.extend(unlisted(*node, entry));
         }
+
         let delta = pack_delta(missing, self.removed_for(digest.removed, random), random);
         (Push { delta, wants, removed: self.removed_hash }, events)
     }
@@ -276,6 +281,7 @@ impl GossipView {
             events.extend(self.check_for_own_rollback(run, version));
             return;
         }
+
         if run.generation >= GENERATION_MAX {
             events.push(GossipEvent::Malformed(node));
             return;
@@ -284,19 +290,23 @@ impl GossipView {
         if self.is_removed(node) || self.is_expired(node, delta.age) || full {
             return;
         }
+
         if let Some((before, _)) = known
             && before.generation == run.generation
             && before.boot != run.boot
         {
             events.push(GossipEvent::Twins { node, lives: [before, run] });
         }
+
         // Ignore a delta that would leave a gap. A later exchange resends from the local version.
         let state = match known {
-            Some((before, version)) if before == run => (delta.base <= version).then(|| self.get(node).cloned()),
-            Some((before, _)) if before > run => None,
-            _ => (delta.base == 0).then(|| Some(GossipState::new(run))),
+            Some((before, version)) if before == run && delta.base <= version => self.get(node).cloned(),
+            Some((before, _)) if before >= run => None,
+            _ if delta.base == 0 => Some(GossipState::new(run)),
+            _ => None,
         };
-        let Some(mut state) = state.flatten() else { return };
+        let Some(mut state) = state else { return };
+
         if !state.apply_changes(&delta.entries) {
             events.push(GossipEvent::Malformed(node));
         } else if known != Some((run, state.version())) {
@@ -311,10 +321,12 @@ impl GossipView {
         if heard.generation >= GENERATION_MAX {
             return vec![GossipEvent::Malformed(self.me)];
         }
+
         let is_duplicate = heard.generation == mine.generation && heard.boot != mine.boot;
         if is_duplicate {
             events.push(GossipEvent::Twins { node: self.me, lives: [mine, heard] });
         }
+
         let own_version = self.get(self.me).map_or(0, GossipState::version);
         if is_duplicate || (heard, version) > (mine, own_version) {
             let raise_to = next_generation(mine.generation, Some(heard.generation));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NoVote;
 use crate::protocol::causality::Object;
-use crate::protocol::types::{Digest, Mono, StoreId};
+use crate::protocol::types::{Digest, Mono, StoreId, whole_micros};
 
 /// A trace of which replicas a request contacted and how each responded.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -179,7 +179,7 @@ impl Recorder {
     /// Records a replica's response or failure, replacing any earlier one. A response after the decision remains listed
     /// as late.
     pub fn answered(&mut self, now: Mono, id: StoreId, result: ReplicaResult, stored: Option<&Object>) {
-        let stored = stored.filter(|_| self.records_versions);
+        let stored = if self.records_versions { stored } else { None };
         let row = self.row(id);
         row.answered = Some(now);
         row.result = Some(result);
@@ -216,10 +216,11 @@ impl Recorder {
     /// Builds the trace recorded so far, naming each replica with `describe`.
     #[must_use]
     pub fn explain(&self, describe: impl Fn(StoreId) -> ReplicaDescription) -> Explain {
-        let since = |at: Mono| u64::try_from(at.since(self.began).as_micros()).unwrap_or(u64::MAX);
+        let since = |at: Mono| whole_micros(at.since(self.began));
         let names = |wanted: fn(&Row) -> bool| {
             self.rows.iter().filter(|row| wanted(row)).map(|row| describe(row.id).node).collect()
         };
+
         let replica = |row: &Row| {
             let ReplicaDescription { node, zone, role } = describe(row.id);
             ExplainedReplica {
@@ -235,6 +236,7 @@ impl Recorder {
                 counted: row.counted,
             }
         };
+
         Explain {
             replicas: self.rows.iter().map(replica).collect(),
             decided_us: self.decided.map(since),

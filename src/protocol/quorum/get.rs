@@ -211,10 +211,12 @@ impl GetCore {
                 members.push(Member { id, state: QueryState::NotSent, sent: None, repairs: 0 });
             }
         }
+
         let mut recorder = recorder.map(Box::new);
         if let Some(recorder) = &mut recorder {
             recorder.expect(members.iter().map(|member| member.id));
         }
+
         Self {
             tally: Tally::new(votes),
             hold,
@@ -250,11 +252,12 @@ impl GetCore {
         else {
             return actions;
         };
+
         let digest = if let ReplicaReply::Record(_, digest) = reply { Some(digest) } else { None };
         let (vote, result) = match reply {
-            ReplicaReply::Same => match self.base.as_ref().filter(|_| conditional) {
-                Some((base, _)) => (Ok(Some(base.clone())), ReplicaResult::Same),
-                None => (Err(NoVote::Failed), ReplicaResult::Error),
+            ReplicaReply::Same => match &self.base {
+                Some((base, _)) if conditional => (Ok(Some(base.clone())), ReplicaResult::Same),
+                _ => (Err(NoVote::Failed), ReplicaResult::Error),
             },
             ReplicaReply::Object(object) | ReplicaReply::Record(object, _) if !object.is_empty() => {
                 (Ok(Some(Arc::new(object))), ReplicaResult::Value)
@@ -264,9 +267,11 @@ impl GetCore {
             }
             ReplicaReply::NoVote(reason) => (Err(reason), reason.into()),
         };
+
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, result, vote.as_ref().ok().and_then(Option::as_deref));
         }
+
         match vote {
             Ok(stored) => self.record_response(index, stored, digest),
             Err(why) => {
@@ -274,6 +279,7 @@ impl GetCore {
                 self.tally.failed(from);
             }
         }
+
         self.step(now, &mut actions);
         actions
     }
@@ -282,16 +288,13 @@ impl GetCore {
     /// R others.
     pub fn on_hedge(&mut self, now: Mono) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
-        let pending: Vec<_> =
-            self.members.iter().filter(|m| matches!(m.state, QueryState::Sent { .. })).map(|m| m.id).collect();
+        let pending = self.pending();
         match &self.phase {
-            Phase::Querying if pending.len() == 1 && self.own == pending.first().copied() => {
+            Phase::Querying if self.own.is_some_and(|own| pending == [own]) => {
                 self.query_until_quorum(now, true, &mut actions);
             }
             Phase::Querying => {
-                let spare = |m: &Member| {
-                    matches!(m.state, QueryState::NotSent) && self.tally.needs_response_from(m.id, |_| false)
-                };
+                let spare = |m: &Member| m.is_unsent() && self.tally.needs_response_from(m.id, |_| false);
                 if let Some(index) = self.members.iter().position(spare) {
                     self.query(index, now, true, &mut actions);
                 }
@@ -300,8 +303,7 @@ impl GetCore {
                 let result = result.clone();
                 // Avoid replicas with an outstanding read: they are the slow ones.
                 let spare = |m: &Member| m.sent.is_none() && hold.needs_response_from(m.id, |_| false);
-                let silent = |m: &Member| matches!(m.state, QueryState::Sent { .. });
-                let other = self.members.iter().position(|m| spare(m) && !silent(m));
+                let other = self.members.iter().position(|m| spare(m) && !m.is_pending());
                 if let Some(index) = other.or_else(|| self.members.iter().position(spare)) {
                     self.send_repair(index, &result, true, &mut actions);
                 }
@@ -349,7 +351,7 @@ impl GetCore {
     /// Returns whether the read is decided and has no outstanding requests or repairs.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !matches!(m.state, QueryState::Sent { .. }))
+        self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !m.is_pending())
     }
 
     /// Returns whether the data received so far covers the session floor, or `None` without a floor.
@@ -392,6 +394,11 @@ impl GetCore {
         self.members.iter().position(|member| member.id == id)
     }
 
+    /// Returns the replicas whose reply is outstanding.
+    fn pending(&self) -> Vec<StoreId> {
+        self.members.iter().filter(|member| member.is_pending()).map(|member| member.id).collect()
+    }
+
     /// Counts a successful response and merges its object.
     fn record_response(&mut self, index: usize, stored: Option<Arc<Object>>, digest: Option<Digest>) {
         self.tally.record_success(self.members[index].id);
@@ -420,9 +427,11 @@ impl GetCore {
                 QuorumVerdict::Met => self.query_all_owners(now, actions),
             }
         }
+
         if matches!(self.phase, Phase::Repairing { .. }) {
             self.advance_blocking_repair(now, actions);
         }
+
         if self.is_decided() {
             self.repair_in_background(actions);
         }
@@ -440,20 +449,15 @@ impl GetCore {
 
     /// Queries enough replicas to reach R, assuming that pending requests succeed. A hedge assumes that they do not.
     fn query_until_quorum(&mut self, now: Mono, hedged: bool, actions: &mut Vec<GetAction>) {
-        let mut pending: Vec<_> =
-            self.members.iter().filter(|m| matches!(m.state, QueryState::Sent { .. })).map(|m| m.id).collect();
-        if hedged {
-            pending.clear();
-        }
+        let mut pending = if hedged { Vec::new() } else { self.pending() };
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            if matches!(member.state, QueryState::NotSent)
-                && self.tally.needs_response_from(member.id, |id| pending.contains(&id))
-            {
+            if member.is_unsent() && self.tally.needs_response_from(member.id, |id| pending.contains(&id)) {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
             }
         }
+
         if self.repair == Repair::Sync && self.hold != *self.tally.requirement() {
             self.query_for_other_layouts(now, hedged, pending, actions);
         }
@@ -469,12 +473,12 @@ impl GetCore {
         actions: &mut Vec<GetAction>,
     ) {
         let mut hold = Tally::new(self.hold.clone());
-        let voted = self.members.iter().filter(|member| matches!(member.state, QueryState::Responded(_)));
+        let voted = self.members.iter().filter(|member| member.has_responded());
         voted.for_each(|member| hold.record_success(member.id));
+
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            let votes =
-                matches!(member.state, QueryState::NotSent) && self.tally.requirement().members().contains(&member.id);
+            let votes = member.is_unsent() && self.tally.requirement().members().contains(&member.id);
             if votes && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
@@ -485,9 +489,7 @@ impl GetCore {
     /// Returns whether the responses cover the session floor or all owners have responded.
     fn meets_floor(&self) -> bool {
         let Some(ReadFloor { owners, .. }) = &self.floor else { return true };
-        let voted = |owner: &StoreId| {
-            self.position(*owner).is_some_and(|index| matches!(self.members[index].state, QueryState::Responded(_)))
-        };
+        let voted = |owner: &StoreId| self.position(*owner).is_some_and(|index| self.members[index].has_responded());
         self.covers_floor() == Some(true) || owners.iter().all(voted)
     }
 
@@ -495,16 +497,20 @@ impl GetCore {
     fn query_all_owners(&mut self, now: Mono, actions: &mut Vec<GetAction>) {
         let Some(ReadFloor { owners, .. }) = &self.floor else { return };
         let places: Vec<usize> = owners.iter().filter_map(|owner| self.position(*owner)).collect();
+
         for &index in &places {
-            if matches!(self.members[index].state, QueryState::NotSent) {
+            if self.members[index].is_unsent() {
                 self.widened = true;
                 self.query(index, now, false, actions);
             }
         }
-        if let (true, Some(recorder)) = (self.widened, &mut self.recorder) {
+        if self.widened
+            && let Some(recorder) = &mut self.recorder
+        {
             recorder.widened();
         }
-        if !places.iter().any(|index| matches!(self.members[*index].state, QueryState::Sent { .. })) {
+
+        if !places.iter().any(|index| self.members[*index].is_pending()) {
             self.fail(now, GetFailure::SessionUnmet, actions);
         }
     }
@@ -514,6 +520,7 @@ impl GetCore {
         let result = self.merged.clone();
         let differs = |member: &Member| matches!(&member.state, QueryState::Responded(stored) if stored != &result);
         let divergent = self.members.iter().any(differs);
+
         match result {
             // All responses agree and no other layout needs the result, so there is nothing to repair.
             Some(_) if !divergent && self.hold == *self.tally.requirement() => {
@@ -534,31 +541,38 @@ impl GetCore {
         self.members.iter().filter(|m| m.holds(result, &self.rules)).for_each(|m| hold.record_success(m.id));
         let result = result.clone();
         let divergent = *divergent;
+
         match hold.verdict() {
             QuorumVerdict::Met => self.answer(now, Some(result), divergent, actions),
             QuorumVerdict::Hopeless => self.fail(now, GetFailure::NotMended, actions),
             QuorumVerdict::Open => {
                 let hold = hold.clone();
-                // A pending read may show that the replica already has the result.
-                let awaited = |m: &&Member| m.repairs > 0 || matches!(m.state, QueryState::Sent { .. });
-                let mut pending: Vec<_> = self.members.iter().filter(awaited).map(|m| m.id).collect();
-                for index in 0..self.members.len() {
-                    if self.members[index].is_stale(&result, &self.rules) {
-                        pending.push(self.members[index].id);
-                        self.send_repair(index, &result, true, actions);
-                    }
-                }
-                // Try replicas that were not queried before those that failed.
-                let last_resort = |member: &Member| matches!(member.state, QueryState::Failed { .. });
-                for last in [false, true] {
-                    for index in 0..self.members.len() {
-                        let member = &self.members[index];
-                        let untried = member.sent.is_none() && last_resort(member) == last;
-                        if untried && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
-                            pending.push(member.id);
-                            self.send_repair(index, &result, true, actions);
-                        }
-                    }
+                self.repair_until_quorum(&result, &hold, actions);
+            }
+        }
+    }
+
+    /// Repairs the stale replicas, and as many others as `hold` needs if all outstanding requests succeed.
+    fn repair_until_quorum(&mut self, result: &Arc<Object>, hold: &Tally, actions: &mut Vec<GetAction>) {
+        // A pending read may show that the replica already has the result.
+        let awaited = |m: &&Member| m.repairs > 0 || m.is_pending();
+        let mut pending: Vec<_> = self.members.iter().filter(awaited).map(|m| m.id).collect();
+        for index in 0..self.members.len() {
+            if self.members[index].is_stale(result, &self.rules) {
+                pending.push(self.members[index].id);
+                self.send_repair(index, result, true, actions);
+            }
+        }
+
+        // Try replicas that were not queried before those that failed.
+        let last_resort = |member: &Member| matches!(member.state, QueryState::Failed { .. });
+        for last in [false, true] {
+            for index in 0..self.members.len() {
+                let member = &self.members[index];
+                let untried = member.sent.is_none() && last_resort(member) == last;
+                if untried && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
+                    pending.push(member.id);
+                    self.send_repair(index, result, true, actions);
                 }
             }
         }
@@ -576,7 +590,11 @@ impl GetCore {
 
     /// Sends background repairs to all stale replicas that responded. Runs after the decision.
     fn repair_in_background(&mut self, actions: &mut Vec<GetAction>) {
-        let Some(known) = self.merged.clone().filter(|_| self.repair != Repair::Off) else { return };
+        if self.repair == Repair::Off {
+            return;
+        }
+
+        let Some(known) = self.merged.clone() else { return };
         for index in 0..self.members.len() {
             if self.members[index].is_stale(&known, &self.rules) {
                 self.send_repair(index, &known, false, actions);
@@ -603,14 +621,24 @@ impl GetCore {
     fn decide(&mut self, now: Mono) {
         self.phase = Phase::Decided;
         if let Some(recorder) = &mut self.recorder {
-            let members = &self.members;
-            recorder
-                .decided(now, |id| members.iter().any(|m| m.id == id && matches!(m.state, QueryState::Responded(_))));
+            recorder.decided(now, |id| self.members.iter().any(|m| m.id == id && m.has_responded()));
         }
     }
 }
 
 impl Member {
+    fn is_unsent(&self) -> bool {
+        matches!(self.state, QueryState::NotSent)
+    }
+
+    fn is_pending(&self) -> bool {
+        matches!(self.state, QueryState::Sent { .. })
+    }
+
+    fn has_responded(&self) -> bool {
+        matches!(self.state, QueryState::Responded(_))
+    }
+
     /// Returns whether the replica's response includes all of `object`.
     fn holds(&self, object: &Object, rules: &MergeRules) -> bool {
         matches!(&self.state, QueryState::Responded(Some(stored)) if includes(stored, object, rules))
@@ -618,7 +646,7 @@ impl Member {
 
     /// Returns whether the replica's response lacks part of `object` and no repair covering it has been sent.
     fn is_stale(&self, object: &Object, rules: &MergeRules) -> bool {
-        matches!(self.state, QueryState::Responded(_))
+        self.has_responded()
             && !self.holds(object, rules)
             && !self.sent.as_ref().is_some_and(|sent| includes(sent, object, rules))
     }

@@ -113,21 +113,19 @@ impl PutCore {
                 states.push((owner, AckState::Sent));
             }
         }
-        let owners = states;
+
         let mut recorder = recorder.map(Box::new);
         if let Some(recorder) = &mut recorder {
-            recorder.expect(owners.iter().map(|(id, _)| *id));
+            recorder.expect(states.iter().map(|(id, _)| *id));
         }
-        let fallbacks = Fallbacks::default();
-        let assignments = Vec::new();
-        let queried = Vec::new();
+
         Self {
             tally: Tally::durable(requirement, durable),
             own,
-            owners,
-            fallbacks,
-            assignments,
-            used_fallbacks: queried,
+            owners: states,
+            fallbacks: Fallbacks::default(),
+            assignments: Vec::new(),
+            used_fallbacks: Vec::new(),
             decided: false,
             recorder,
         }
@@ -155,6 +153,7 @@ impl PutCore {
         if self.decided || self.fallbacks.is_empty() {
             return Vec::new();
         }
+
         let is_missing = |owner: &StoreId| !self.tally.is_fully_acked(*owner) && !self.has_fallback(*owner);
         let owners: Vec<StoreId> = owners.iter().copied().filter(is_missing).collect();
         let assignments = self.fallbacks.take_for_all(self.tally.requirement(), &owners);
@@ -175,6 +174,7 @@ impl PutCore {
         if let Some(recorder) = &mut self.recorder {
             recorder.sent(now, fallback, false);
         }
+
         PutAction::Hint { to: fallback, owner, layouts: self.tally.requirement().layouts_of(owner) }
     }
 
@@ -184,11 +184,13 @@ impl PutCore {
         assignment.state = AckState::Acked;
         let owner = assignment.owner;
         self.tally.acknowledged(owner, layouts, flushed);
+
         if let Some(recorder) = &mut self.recorder {
             let result = if flushed { ReplicaResult::Flushed } else { ReplicaResult::Acked };
             recorder.answered(now, from, result, None);
             recorder.hinted(owner);
         }
+
         self.decide(now, None)
     }
 
@@ -197,22 +199,19 @@ impl PutCore {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == from)?;
         let owner = assignment.owner;
         if assignment.state == AckState::Acked {
-            if self.tally.is_fully_acked(owner) {
-                return None;
-            }
-            // This affects only the layouts that the fallback has not acknowledged.
-            self.tally.failed(owner);
-            return self.decide(now, None);
+            return self.on_failed_after_ack(now, owner);
         }
+
         assignment.state = AckState::Failed(reason);
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, reason.into(), None);
         }
+
         if let Some(next) = self.assign_fallbacks(now, &[owner]).pop() {
             return Some(next);
         }
-        let failed = self.owners.iter().any(|(id, copy)| *id == owner && matches!(copy, AckState::Failed(_)));
-        if failed && !self.has_fallback(owner) {
+
+        if self.failed().any(|failed| failed == owner) && !self.has_fallback(owner) {
             self.tally.failed(owner);
         }
         self.decide(now, None)
@@ -223,6 +222,7 @@ impl PutCore {
         if let Some(recorder) = &mut self.recorder {
             self.owners.iter().for_each(|(id, _)| recorder.sent(now, *id, false));
         }
+
         let others = self.owners.iter().filter(|(id, _)| Some(*id) != self.own);
         others.map(|&(to, _)| PutAction::Send { to, layouts: self.tally.requirement().layouts_of(to) }).collect()
     }
@@ -232,10 +232,12 @@ impl PutCore {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         *copy = AckState::Acked;
         self.tally.acknowledged(from, layouts, flushed);
+
         if let Some(recorder) = &mut self.recorder {
             let result = if flushed { ReplicaResult::Flushed } else { ReplicaResult::Acked };
             recorder.answered(now, from, result, None);
         }
+
         self.decide(now, None)
     }
 
@@ -243,22 +245,31 @@ impl PutCore {
     pub fn on_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         if *copy == AckState::Acked {
-            if self.tally.is_fully_acked(from) {
-                return None;
-            }
-            self.tally.failed(from);
-            return self.decide(now, None);
+            return self.on_failed_after_ack(now, from);
         }
+
         *copy = AckState::Failed(reason);
         if let Some(recorder) = &mut self.recorder {
             recorder.answered(now, from, reason.into(), None);
         }
+
         if let Some(instead) = self.assign_fallbacks(now, &[from]).pop() {
             return Some(instead);
         }
+
         if !self.has_fallback(from) {
             self.tally.failed(from);
         }
+        self.decide(now, None)
+    }
+
+    /// Counts a failure of `owner` or its fallback only in the layouts that an earlier ack did not name.
+    fn on_failed_after_ack(&mut self, now: Mono, owner: StoreId) -> Option<PutAction> {
+        if self.tally.is_fully_acked(owner) {
+            return None;
+        }
+
+        self.tally.failed(owner);
         self.decide(now, None)
     }
 
@@ -270,6 +281,7 @@ impl PutCore {
         let Some((_, state @ AckState::Failed(_))) = self.owners.iter_mut().find(|(id, _)| *id == owner) else {
             return false;
         };
+
         *state = AckState::Sent;
         self.tally.forget_failure(owner);
         if let Some(recorder) = &mut self.recorder {
@@ -294,10 +306,11 @@ impl PutCore {
         if self.decided {
             return Vec::new();
         }
+
         self.tally = self.tally.with_requirement(requirement);
         self.assignments.retain(|assignment| fallbacks.stores().any(|store| store == assignment.fallback));
-        let queried = &self.used_fallbacks;
-        self.fallbacks = fallbacks.only(|store| !queried.contains(&store));
+        self.fallbacks = fallbacks.only(|store| !self.used_fallbacks.contains(&store));
+
         for owner in owners.into_iter().chain(self.tally.requirement().members().to_vec()) {
             if self.owners.iter().all(|(id, _)| *id != owner) {
                 self.owners.push((owner, AckState::Sent));
@@ -306,9 +319,15 @@ impl PutCore {
                 }
             }
         }
-        if let Some(action) = self.decide(now, None) {
-            return vec![action];
+
+        match self.decide(now, None) {
+            Some(action) => vec![action],
+            None => self.send_again(now),
         }
+    }
+
+    /// Sends the write again to every fallback and owner whose ack is missing in some live layout.
+    fn send_again(&mut self, now: Mono) -> Vec<PutAction> {
         let mut actions = Vec::new();
         for assignment in &mut self.assignments {
             let layouts = self.tally.requirement().layouts_of(assignment.owner);
@@ -319,6 +338,7 @@ impl PutCore {
                 actions.push(PutAction::Hint { to: assignment.fallback, owner: assignment.owner, layouts });
             }
         }
+
         for (id, copy) in &mut self.owners {
             let layouts = self.tally.requirement().layouts_of(*id);
             // Owners outside the quorum still need the write, but one ack is enough.
@@ -348,6 +368,7 @@ impl PutCore {
         if verdict == QuorumVerdict::Open && failure.is_none() {
             return None;
         }
+
         let instead = |assignment: &&FallbackAssignment| {
             assignment.state == AckState::Acked && !self.owners.contains(&(assignment.owner, AckState::Acked))
         };
@@ -358,14 +379,15 @@ impl PutCore {
             QuorumVerdict::Met => PutAction::Answer(counted),
             _ => PutAction::Fail { why: failure.unwrap_or(PutFailure::TooFewAcks), counted },
         };
+
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {
-            let owners = &self.owners;
-            let assignments = &self.assignments;
             let is_acked_fallback = |id| {
-                assignments.iter().any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
+                self.assignments
+                    .iter()
+                    .any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
             };
-            recorder.decided(now, |id| owners.contains(&(id, AckState::Acked)) || is_acked_fallback(id));
+            recorder.decided(now, |id| self.owners.contains(&(id, AckState::Acked)) || is_acked_fallback(id));
         }
         Some(action)
     }

@@ -78,12 +78,14 @@ impl SnapshotParticipant {
             self.0 = Some(ActiveRound { round, opening, step, step_result: None });
             return SnapshotStepStatus::Begin;
         };
+
         if at.round != round {
             return if step == SnapshotStep::Open { SnapshotStepStatus::Busy } else { SnapshotStepStatus::Lost };
         }
         if step != SnapshotStep::Open && at.opening != opening {
             return SnapshotStepStatus::Lost;
         }
+
         match &at.step_result {
             Some(Err(reason)) => SnapshotStepStatus::Failed(reason.clone()),
             _ if step < at.step => SnapshotStepStatus::Done,
@@ -142,8 +144,9 @@ impl SnapshotParticipant {
 
     /// Lets transactions start again by failing the round, which then cannot complete.
     pub(crate) fn end_pause(&mut self, reason: &str) {
-        let is_paused = self.pauses_transactions();
-        if let Some(at) = self.0.as_mut().filter(|_| is_paused) {
+        if self.pauses_transactions()
+            && let Some(at) = &mut self.0
+        {
             at.step_result = Some(Err(reason.to_owned()));
         }
     }

@@ -102,7 +102,9 @@ impl ListRange {
         let mut position = Vec::with_capacity(key.len() + 2);
         for run in key.split_inclusive(|byte| *byte == 0) {
             position.extend(run.iter().map(|byte| !byte));
-            position.extend(run.ends_with(&[0]).then_some(ZERO));
+            if run.ends_with(&[0]) {
+                position.push(ZERO);
+            }
         }
         position.extend([u8::MAX, END]);
         position.into()
@@ -113,6 +115,7 @@ impl ListRange {
         if !self.reverse {
             return position;
         }
+
         // Spare capacity would cost `Bytes` a second allocation.
         let mut key = Vec::with_capacity(position.len().saturating_sub(2));
         let mut bytes = position.into_iter();

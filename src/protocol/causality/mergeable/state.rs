@@ -75,8 +75,7 @@ impl Field<'_> {
 impl<'a> State<'a> {
     /// Decodes an object, or returns `None` if it is not a counter, set or map.
     pub(crate) fn of(object: &'a Object, now: Wall) -> Option<Result<Self, RecordError>> {
-        let mut payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
-        Some(Self::decode(object, payloads.find_map(|payload| payload.head_type())?, now))
+        Some(Self::decode(object, object.payloads().find_map(|payload| payload.head_type())?, now))
     }
 
     pub(super) fn decode(object: &'a Object, data_type: DataType, now: Wall) -> Result<Self, RecordError> {
@@ -84,6 +83,7 @@ impl<'a> State<'a> {
         let mut ledger = None::<Ledger>;
         let mut lifetimes = Vec::new();
         let mut entries = Vec::with_capacity(object.siblings().len());
+
         for sibling in object.siblings() {
             for payload in &sibling.payloads {
                 let dot = sibling.dot;
@@ -92,6 +92,7 @@ impl<'a> State<'a> {
                     entries.push(Stored { dot, entry: Entry::decode(payload)?, written_at });
                     continue;
                 }
+
                 let head = Head::decode(payload)?;
                 lifetimes.push(Lifetime {
                     began: head.began,
@@ -107,6 +108,7 @@ impl<'a> State<'a> {
                 }
             }
         }
+
         let running = lifetimes.iter().copied().filter(|lifetime| lifetime.end() > now);
         let inherited = running.max_by_key(|lifetime| (lifetime.expiry_set, lifetime.end()));
         let has_delete = lifetimes.iter().any(|lifetime| lifetime.expires_at == Some(LONG_AGO));

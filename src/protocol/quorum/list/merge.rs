@@ -55,22 +55,24 @@ impl<T> Merge<T> {
         at
     }
 
-    /// Adds the stream's current position to `order`.
+    /// Returns the stream's entry in `order`, unless it is exhausted.
+    fn position(&self, index: usize) -> Option<(Bytes, StreamPosition, usize)> {
+        let Stream { buffered, whole } = &self.streams[index];
+        match buffered.front() {
+            Some((key, _)) => Some((key.clone(), StreamPosition::At, index)),
+            None => Some((whole.clone()?, StreamPosition::After, index)),
+        }
+    }
+
     fn insert_position(&mut self, index: usize) {
-        let Stream { buffered: fed, whole } = &self.streams[index];
-        match (fed.front(), whole) {
-            (Some((key, _)), _) => drop(self.order.insert((key.clone(), StreamPosition::At, index))),
-            (None, Some(whole)) => drop(self.order.insert((whole.clone(), StreamPosition::After, index))),
-            (None, None) => {}
+        if let Some(position) = self.position(index) {
+            self.order.insert(position);
         }
     }
 
     fn remove_position(&mut self, index: usize) {
-        let Stream { buffered: fed, whole } = &self.streams[index];
-        match (fed.front(), whole) {
-            (Some((key, _)), _) => drop(self.order.remove(&(key.clone(), StreamPosition::At, index))),
-            (None, Some(whole)) => drop(self.order.remove(&(whole.clone(), StreamPosition::After, index))),
-            (None, None) => {}
+        if let Some(position) = self.position(index) {
+            self.order.remove(&position);
         }
     }
 
@@ -79,6 +81,7 @@ impl<T> Merge<T> {
     #[must_use]
     pub fn feed(&mut self, index: usize, keys: Vec<(Bytes, T)>, whole: Option<Bytes>) -> bool {
         let Some(before) = self.complete_up_to(index) else { return false };
+
         let mut last = before;
         for (key, _) in &keys {
             if key <= last {
@@ -89,6 +92,7 @@ impl<T> Merge<T> {
         if whole.as_ref().is_some_and(|whole| whole < last) {
             return false;
         }
+
         self.remove_position(index);
         self.streams[index].buffered.extend(keys);
         self.streams[index].whole = whole;
@@ -113,6 +117,7 @@ impl<T> Merge<T> {
         if self.streams.len() != 1 {
             return VecDeque::new();
         }
+
         self.remove_position(0);
         let keys = std::mem::take(&mut self.streams[0].buffered);
         self.insert_position(0);
@@ -129,6 +134,7 @@ impl<T> Merge<T> {
             }
             Some((key, StreamPosition::At, _)) => key.clone(),
         };
+
         let mut entries = Vec::with_capacity(1);
         while let Some((first, StreamPosition::At, at)) = self.order.first() {
             if *first != key {

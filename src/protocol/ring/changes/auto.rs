@@ -45,8 +45,7 @@ pub(crate) struct NeedsDownMembers(pub(crate) BTreeSet<StoreId>);
 
 impl AutoChangeInputs<'_> {
     fn down_for_at_least(&self, layout: &Layout, time: Duration) -> BTreeSet<StoreId> {
-        let members = layout.members().iter().map(|member| member.store);
-        members.filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
+        layout.stores().filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
     }
 
     /// Plans the successor with these members, in which those that are down keep their positions if possible.
@@ -178,12 +177,13 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     if !view.is_complete() {
         return AutoChange { proposal: unblock_change(view, seen), ..AutoChange::default() };
     }
+
     let mut declined = Vec::new();
     let mut joining = Vec::new();
     let mut replacing = Vec::new();
     let mut members = newest.members().to_vec();
-    let candidates = seen.joiners.iter().filter(|_| seen.auto_join).filter(|joiner| {
-        newest.member_by_store(joiner.store).is_none() && !view.chain.removed_stores().contains(&joiner.store)
+    let candidates = seen.joiners.iter().filter(|joiner| {
+        seen.auto_join && !newest.has_store(joiner.store) && !view.chain.removed_stores().contains(&joiner.store)
     });
     for joiner in candidates {
         let in_way = members.iter().position(|member| {
@@ -196,9 +196,8 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
             }
             Some(index) => {
                 let old = &members[index];
-                let comes_back = old.name == joiner.name
-                    && old.peer_address == joiner.peer_address
-                    && newest.member_by_store(old.store).is_some();
+                let comes_back =
+                    old.name == joiner.name && old.peer_address == joiner.peer_address && newest.has_store(old.store);
                 let lost = || risk::data_loss_risks(view.chain, &BTreeSet::from([old.store]), seen.in_doubt, &[]);
                 if !comes_back {
                     declined.push(JoinDeclined::Clash { name: joiner.name.clone(), with: old.name.clone() });
@@ -215,6 +214,7 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
             }
         }
     }
+
     let mut postponed = None;
     let proposal = if !replacing.is_empty() {
         seen.plan(view, members).ok().map(|layout| (AutoChangeReason::Replace(replacing), layout))
@@ -239,11 +239,13 @@ fn plan_join(
             .map(|member| member.name.clone())
             .collect()
     };
+
     let may_reassign = seen.auto_join && newest.leaving().next().is_none();
     let waiting = if may_reassign { available(newest) } else { Vec::new() };
     if joining.is_empty() && waiting.is_empty() {
         return Ok(None);
     }
+
     let Ok(planned) = seen.plan(view, members) else { return Ok(None) };
     let layout = seen.without_down_members(view, planned)?;
     if !joining.is_empty() {
@@ -261,9 +263,12 @@ fn tidy_up(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChan
         let reason = if leaving.is_empty() { AutoChangeReason::Same } else { AutoChangeReason::Leave(leaving) };
         return Some((reason, layout));
     }
+
     // Resolve an open proposal now, so that it does not surface during a later, unrelated change.
-    let is_open = seen.pledged > newest.version();
-    Some((AutoChangeReason::Undecided, is_open.then(|| change::repeat_newest(view.chain))?.ok()?))
+    if seen.pledged > newest.version() {
+        return Some((AutoChangeReason::Undecided, change::repeat_newest(view.chain).ok()?));
+    }
+    None
 }
 
 /// Returns the names of non-leaving members without partitions, because their join was aborted or their weight is too
@@ -287,19 +292,22 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     let base = view.chain.live().first()?;
     let newest = view.chain.newest();
     let synced = |store| view.trackers.of(store).synced.contains(&newest.version());
+
     let new_store = |member: &Member| {
         let is_successor = |joiner: &&Member| {
             let is_new = joiner.store != member.store && !view.chain.removed_stores().contains(&joiner.store);
             is_new && joiner.name == member.name && joiner.peer_address == member.peer_address
         };
-        seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
+        let successor = seen.joiners.iter().find(is_successor)?;
+        (seen.auto_join && (seen.down_for)(member.store).is_some()).then_some(successor)
     };
     let wiped = |member: &Member| new_store(member).is_some();
+
     let joins = |store| {
         if newest.is_non_voter(store) {
             newest.is_owner(store) && !base.is_owner(store)
         } else {
-            base.member_by_store(store).is_none()
+            !base.has_store(store)
         }
     };
     let gone = |member: &Member| {
@@ -308,6 +316,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     };
     let names = |members: &[&Member]| members.iter().map(|member| member.name.clone()).collect();
     let stores = |members: &[&Member]| members.iter().map(|member| member.store).collect::<BTreeSet<_>>();
+
     let dead: Vec<&Member> = newest.members().iter().filter(|member| gone(member)).collect();
     let removed: Vec<&Member> =
         dead.iter().copied().filter(|member| wiped(member) || !newest.is_non_voter(member.store)).collect();
@@ -316,13 +325,15 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     {
         return Some((AutoChangeReason::GiveUp(names(&dead)), layout));
     }
+
     if seen.pledged > newest.version() && view.all_synced(newest) {
         // Paxos adopts any accepted value. Otherwise the repeated layout completes with the same transfers.
         return Some((AutoChangeReason::Undecided, change::repeat_newest(view.chain).ok()?));
     }
+
     let first = newest.members().iter().find(|member| wiped(member))?;
     let others = newest.members().iter().filter(|member| member.store != first.store);
-    let replacement = new_store(first).filter(|_| first.weight > 0);
+    let replacement = if first.weight > 0 { new_store(first) } else { None };
     let layout = seen.plan(view, others.chain(replacement).cloned().collect()).ok()?;
     Some((AutoChangeReason::Skip(stores(&[first]), names(&[first])), layout))
 }

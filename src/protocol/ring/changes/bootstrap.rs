@@ -160,11 +160,10 @@ impl Bootstrap {
         directory: DirectoryContents,
         StartOptions { fleet_time, lowest_release, cluster_exists }: StartOptions,
     ) -> (Self, BootstrapStep) {
-        let state = State::Fresh;
         let mut this = Self {
             me,
             params,
-            state,
+            state: State::Fresh,
             chain: None,
             round: 0,
             probe_results: BTreeMap::new(),
@@ -172,6 +171,7 @@ impl Bootstrap {
             lowest_release,
             cluster_exists,
         };
+
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
@@ -238,6 +238,7 @@ impl Bootstrap {
         if self.state != State::Fresh {
             return self.current_step();
         }
+
         self.round += 1;
         self.probe_results.clear();
         let others =
@@ -262,11 +263,13 @@ impl Bootstrap {
         if self.state != State::Fresh {
             return self.current_step();
         }
+
         // Any member can report the cluster.
         let counts = matches!(result, ProbeResult::Ring(_)) || self.params.seeds.iter().any(|listed| listed == seed);
         if round != self.round || !counts {
             return BootstrapStep::Wait { why: format!("the reply from seed {seed} arrived too late; probing again") };
         }
+
         if let ProbeResult::Ring(chain) = &result
             && chain.removed_stores().contains(&self.me.store)
         {
@@ -277,9 +280,9 @@ impl Bootstrap {
         if let ProbeResult::Ring(chain) = &result
             && chain.newest().has_member(self.me.node, self.me.store)
         {
-            let chain = chain.clone();
-            return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain));
+            return self.begin_flush(chain.clone(), BootstrapStep::Adopt(chain.clone()));
         }
+
         self.probe_results.insert(seed.to_owned(), result);
         self.try_create_cluster()
     }
@@ -324,6 +327,7 @@ impl Bootstrap {
             None if self.lowest_release >= Some(Release::TRAILERS) => layout.into_format_5(),
             None => Ok(layout),
         });
+
         match layout {
             Ok(layout) => {
                 let chain = Chain::bootstrapped(layout);
@@ -346,11 +350,13 @@ impl Bootstrap {
         if self.cluster_exists {
             return wait(self.no_member_reason());
         }
+
         let seeds = &self.params.seeds;
         if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
             let listed = seeds.join(", ");
             return wait(format!("waiting for {expected} nodes (node.bootstrap_expect); the seeds lead to [{listed}]"));
         }
+
         for (seed, result) in &self.probe_results {
             match result {
                 ProbeResult::Fresh { seeds: theirs, .. } if theirs != seeds => {
@@ -371,12 +377,14 @@ impl Bootstrap {
                 ProbeResult::Fresh { .. } | ProbeResult::Ring(_) => {}
             }
         }
+
         let me = &self.me.peer_address;
         match seeds.first() {
             Some(first) if first == me => {}
             Some(first) => return wait(format!("waiting for {first}, the first seed, to bootstrap the cluster")),
             None => return wait("no seeds are configured".into()),
         }
+
         let mut members = vec![self.me.clone()];
         for seed in seeds.iter().filter(|seed| *seed != me) {
             match self.probe_results.get(seed) {
@@ -384,7 +392,8 @@ impl Bootstrap {
                 _ => return wait(format!("waiting for seed {seed}")),
             }
         }
-        members.truncate(self.params.bootstrap_expect.filter(|_| self.fleet_time.is_none()).unwrap_or(seeds.len()));
+        let expected = if self.fleet_time.is_none() { self.params.bootstrap_expect } else { None };
+        members.truncate(expected.unwrap_or(seeds.len()));
         self.create_cluster(members)
     }
 
@@ -410,6 +419,7 @@ impl Bootstrap {
                 layout.cluster()
             );
         }
+
         match known {
             Some(known) => format!(
                 "cluster {name} ({}) lists {} at {} with store {}, but this directory is store {}: it was \

@@ -93,6 +93,7 @@ impl Chain {
         for layout in layouts {
             chain.push(layout)?;
         }
+
         if oldest > 1 && chain.layouts.len() < 2 {
             return Err(ChainError::Unsound("the newest layout's parent is missing"));
         }
@@ -105,6 +106,7 @@ impl Chain {
         if !chain.removed_stores.is_subset(&ended) {
             return Err(ChainError::Unsound("a store dropped by its layouts is not recorded as removed"));
         }
+
         chain.live_from = live_from;
         chain.removed_stores = ended;
         Ok(chain)
@@ -158,7 +160,7 @@ impl Chain {
     #[must_use]
     pub fn member(&self, store: StoreId) -> Option<&Member> {
         let mut newest_first = self.live().iter().rev();
-        newest_first.find_map(|layout| layout.member_by_store(store).map(|index| layout.member(index)))
+        newest_first.find_map(|layout| layout.member_with(store))
     }
 
     /// Returns the member's name, or the store id if no live layout lists it.
@@ -192,7 +194,7 @@ impl Chain {
         let parent = self.get(version - 1);
         let all = || self.get(version).into_iter().flat_map(Layout::members).map(|member| (member.node, member.store));
         let votes = |store| {
-            parent.is_none_or(|parent| parent.member_by_store(store).is_some())
+            parent.is_none_or(|parent| parent.has_store(store))
                 && !self.get(version).is_some_and(|layout| layout.is_non_voter(store))
         };
         let old: Vec<_> = all().filter(|(_, store)| votes(*store)).collect();
@@ -216,18 +218,21 @@ impl Chain {
         if next.spec().parent != newest.hash() || next.cluster() != newest.cluster() {
             return Err(ChainError::Fork { version: newest.version() });
         }
+
         let refused = |why: String| Err(ChainError::Successor { version, why });
         if next.grid() != newest.grid() || next.spec().replicas_max != newest.spec().replicas_max {
             return refused("the partition count and replicas_max are fixed when a cluster is created".into());
         }
+
         for member in next.members() {
             if self.removed_stores.contains(&member.store) {
                 return Err(ChainError::Ended { version, store: member.store });
             }
-            if newest.member_by_store(member.store).is_some_and(|before| newest.member(before).node != member.node) {
+            if newest.member_with(member.store).is_some_and(|before| before.node != member.node) {
                 return refused(format!("store {} belongs to another node", member.store));
             }
         }
+
         let bucket = |name: &str, before: &BucketSettings, after: &BucketSettings| {
             let is_same_bucket = before.decoded_id().without_feed() == after.decoded_id().without_feed();
             if is_same_bucket && (before.mode, before.role) != (after.mode, after.role) {
@@ -249,8 +254,7 @@ impl Chain {
     /// Validates and appends a successor, recording the stores it removes.
     pub fn push(&mut self, next: Layout) -> Result<(), ChainError> {
         self.check_successor(&next)?;
-        let stores = self.newest().members().iter().map(|member| member.store);
-        let gone: Vec<_> = stores.filter(|store| next.member_by_store(*store).is_none()).collect();
+        let gone: Vec<_> = self.newest().stores().filter(|store| !next.has_store(*store)).collect();
         self.removed_stores.extend(gone);
         self.layouts.push(next);
         Ok(())
@@ -269,10 +273,12 @@ impl Chain {
                 None => merged.push(layout.clone())?,
             }
         }
+
         if merged.newest().version() == other.newest().version() {
             merged.removed_stores.extend(&other.removed_stores);
         }
         merged.drop_before(other.live_from);
+
         let news = merged != *self;
         *self = merged;
         Ok(news)

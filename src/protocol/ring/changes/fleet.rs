@@ -124,7 +124,7 @@ impl Layout {
     pub(super) fn into_fleet(self, founded_at: Wall) -> Result<Self, LayoutError> {
         let fleet = Some(FleetState { founded_at, branch: 0, losses: 0, mark: LossMark::Open });
         let trailer = Trailer { fleet, ..Trailer::new() };
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Makes this layout the first of a new branch. Does nothing outside a fleet.
@@ -143,11 +143,14 @@ impl Layout {
     /// Narrows this layout's loss to `scope` and the parts that `parent` has closed.
     fn with_scope(self, parent: &Self, scope: &LossScope) -> Result<Self, LayoutError> {
         let scope = parent.loss_scope().map_or_else(|| scope.clone(), |earlier| scope.union(earlier));
-        let is_total = parent.closes_all_stores() || scope.closes_everything(self.grid());
-        let Some(mut trailer) = self.trailer().filter(|_| !is_total).cloned() else { return Ok(self) };
+        if parent.closes_all_stores() || scope.closes_everything(self.grid()) {
+            return Ok(self);
+        }
+
+        let Some(mut trailer) = self.trailer().cloned() else { return Ok(self) };
         trailer.lowest_release = trailer.lowest_release.max(Release::LOSS_SCOPES);
         trailer.loss_scope = Some(scope);
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Exempts a bucket that this layout creates from the losses so far. Every member must be able to read a scope.
@@ -158,7 +161,7 @@ impl Layout {
         let partitions = |is_closed| Partitions::matching(self.grid(), &|_| is_closed);
         let total = || LossScope { since: fleet.losses, default: partitions(true), buckets: BTreeMap::new() };
         trailer.loss_scope.get_or_insert_with(total).buckets.insert(bucket.clone(), partitions(false));
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Changes the fleet's state. Its mark then applies to all stores.
@@ -168,7 +171,7 @@ impl Layout {
         };
         trailer.fleet = trailer.fleet.map(change);
         trailer.loss_scope = None;
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 }
 

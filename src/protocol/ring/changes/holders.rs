@@ -59,6 +59,7 @@ impl FormerHolders {
         let owners = |layouts: &[Layout], partition| -> BTreeSet<StoreId> {
             distinct(layouts).into_iter().flat_map(|layout| partition_owners(layout, partition)).collect()
         };
+
         if chain.live_from() == 1 && self.live_from != 1 {
             let owned = live[0].partitions_of(me).into_iter();
             *self = Self { live_from: 1, lists: owned.map(|partition| (partition, BTreeSet::new())).collect() };
@@ -66,6 +67,7 @@ impl FormerHolders {
         if self.live_from == chain.live_from() {
             return;
         }
+
         let dropped: Option<Vec<Layout>> =
             (self.live_from..chain.live_from()).map(|version| known.get(&version).cloned()).collect();
         self.live_from = chain.live_from();
@@ -73,11 +75,12 @@ impl FormerHolders {
         if distinct(&[&dropped[..], &live[..1]].concat()).len() == 1 {
             return;
         }
+
         self.lists.retain(|partition, list| {
             let current = owners(live, *partition);
             list.extend(&holders(&dropped, *partition) - &holders(live, *partition));
             list.extend(&owners(&dropped, *partition) - &current);
-            list.retain(|store| chain.newest().member_by_store(*store).is_some());
+            list.retain(|store| chain.newest().has_store(*store));
             current.contains(&me)
         });
     }
@@ -85,8 +88,8 @@ impl FormerHolders {
     /// Returns the members of `newest`, other than the owners, that may have data from a dropped layout.
     pub(crate) fn of(&self, newest: &Layout, partition: PartitionId) -> BTreeSet<StoreId> {
         let list = self.lists.get(&partition);
-        let members = newest.members().iter().map(|member| member.store);
-        let listed: BTreeSet<StoreId> = members.filter(|store| list.is_none_or(|list| list.contains(store))).collect();
+        let listed: BTreeSet<StoreId> =
+            newest.stores().filter(|store| list.is_none_or(|list| list.contains(store))).collect();
         &listed - &partition_owners(newest, partition)
     }
 }

@@ -34,21 +34,20 @@ impl Movers {
         if has_same_placement(older, newer) {
             return;
         }
-        let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
+
+        let is_usable = |store| !removed.contains(&store) && newer.has_store(store);
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
-            if has_nothing_to_move(older, newer, bucket.as_ref()) {
+            let bucket = bucket.as_ref();
+            if has_nothing_to_move(older, newer, bucket) {
                 continue;
             }
             for partition in newer.grid().partitions() {
-                if ordered_owners(older, partition, bucket.as_ref()).eq(ordered_owners(
-                    newer,
-                    partition,
-                    bucket.as_ref(),
-                )) {
+                if ordered_owners(older, partition, bucket).eq(ordered_owners(newer, partition, bucket)) {
                     continue;
                 }
-                let before = replicas_of(older, partition, bucket.as_ref());
-                let after = replicas_of(newer, partition, bucket.as_ref());
+
+                let before = replicas_of(older, partition, bucket);
+                let after = replicas_of(newer, partition, bucket);
                 self.all.extend(before.stores().filter(|store| !after.contains(*store)));
                 for owner in after.stores() {
                     let Some(sources) = sources_of(&before, &after, owner, is_usable) else { continue };
@@ -91,6 +90,7 @@ pub(super) fn sources_of(
     if has_same_replicas(older, newer) || older.contains(owner) && !must_resync(older, newer, owner) {
         return None;
     }
+
     let regions = || older.regions.iter().zip(&newer.regions);
     let only_swaps = older.regions.len() == newer.regions.len()
         && regions().all(|(before, after)| {
@@ -99,6 +99,7 @@ pub(super) fn sources_of(
                 && before.owners.len() == after.owners.len()
                 && after.owners.iter().all(stays_in_region)
         });
+
     let home = regions().filter(|(_, after)| after.owners.contains(&owner));
     let departers: Vec<StoreId> =
         home.flat_map(|(before, _)| &before.owners).copied().filter(|store| !newer.contains(*store)).collect();

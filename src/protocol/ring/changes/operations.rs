@@ -294,21 +294,22 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     if *changes == Changes::default() {
         return Err(PlanError::Nothing);
     }
-    let stores = newest.members().iter().map(|member| member.store);
-    let down = stores.filter(|store| !is_up(view, facts, *store)).collect();
+
+    let down = newest.stores().filter(|store| !is_up(view, facts, *store)).collect();
     let (next, replaced) = if changes.abort {
         (abort(view, facts, changes)?, BTreeMap::new())
     } else {
         let (members, replaced) = apply_member_changes(view, facts, changes)?;
         let next = planner::plan_without(newest, members, &down)?;
         if !view.is_complete() && !only_replaces(changes) {
-            if let Some(joiner) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
+            if let Some(joiner) = next.members().iter().find(|member| !newest.has_store(member.store)) {
                 return Err(SuccessorError::Joins { unfinished: newest.version(), store: joiner.store }.into());
             }
             return Err(SuccessorError::Unfinished { unfinished: newest.version() }.into());
         }
         (next, replaced)
     };
+
     let next = hold_positions(view.last_complete(), next, &down)?;
     if next.members() == newest.members() && next.spec().regions == newest.spec().regions && !changes.abort {
         return Err(PlanError::Nothing);
@@ -316,6 +317,7 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     if view.is_complete() {
         change::check_buckets_keep_owners(newest, &next)?;
     }
+
     build_plan(view, facts, next, replaced)
 }
 
@@ -341,7 +343,7 @@ fn build_plan(
 #[must_use]
 pub fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risks {
     let newest = view.chain.newest();
-    let joins = |store| newest.member_by_store(store).is_none();
+    let joins = |store| !newest.has_store(store);
     let thin = risk::unavailable_partitions(next, |store| joins(store) || is_up(view, facts, store));
     Risks { thin, loses: data_loss_of_successor(view, facts.unsynced, next, &[(view.me, view.own().sync_ack)]) }
 }
@@ -356,11 +358,11 @@ pub fn data_loss_of_successor(
     pledges: &[Pledge],
 ) -> Vec<ReplicaShortfall> {
     let newest = view.chain.newest();
-    let stores = newest.members().iter().map(|member| member.store);
-    let gone: BTreeSet<StoreId> = stores.filter(|store| next.member_by_store(*store).is_none()).collect();
+    let gone: BTreeSet<StoreId> = newest.stores().filter(|store| !next.has_store(*store)).collect();
     if gone.is_empty() {
         return Vec::new();
     }
+
     let mut chain = view.chain.clone();
     if view.is_complete() {
         // The older layouts are obsolete, but this node has not dropped them yet.
@@ -403,13 +405,15 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
     if view.is_complete() {
         return Err(PlanError::Complete { newest: newest.version() });
     }
+
     let mut skipped = resolve_dead_members(view, facts, &changes.remove)?;
     // The operator gives up on the joiners that are down.
     let base = &view.chain.live()[0];
-    let joiners = newest.members().iter().map(|m| m.store).filter(|store| base.member_by_store(*store).is_none());
+    let joiners = newest.stores().filter(|store| !base.has_store(*store));
     let kept = change::abort(view.chain, &skipped);
     skipped.extend(joiners.filter(|store| !is_up(view, facts, *store)));
     let removed = change::abort(view.chain, &skipped)?;
+
     // Without proof that the joiners have no writes of their own, they stay members until the abort is complete.
     let loses = |layout: &Layout| risks(view, facts, layout).loses;
     let voters_up = newest.members().iter().filter(|member| is_up(view, facts, member.store)).count();
@@ -447,6 +451,7 @@ fn apply_member_changes(
     let gone = resolve_dead_members(view, facts, &removed)?;
     let mut members: Vec<Member> =
         current_members.iter().filter(|member| !gone.contains(&member.store)).cloned().collect();
+
     let mut leaving = BTreeSet::new();
     for name in &changes.leave {
         let found = find_member(current_members, name)?;
@@ -460,6 +465,7 @@ fn apply_member_changes(
             (_, true) => {}
         }
     }
+
     let mut replaced = BTreeMap::new();
     let replacing = changes.replace.iter().map(|replace| (&replace.new, Some(&replace.old)));
     for (name, old) in changes.add.iter().map(|name| (name, None)).chain(replacing) {
@@ -476,6 +482,7 @@ fn apply_member_changes(
         }
         members.push(joiner.clone());
     }
+
     for (name, weight) in &changes.weights {
         let index = member_position(&members, name)?;
         let member = &mut members[index];
@@ -487,19 +494,21 @@ fn apply_member_changes(
     if let Some(light) = members.iter().find(|member| member.weight == 0 && requires_weight(view, changes, member)) {
         return Err(PlanError::NoWeight { name: light.name.clone() });
     }
+
     for (name, labels) in &changes.labels {
         let index = member_position(&members, name)?;
         let member = &mut members[index];
         labels.zone.iter().for_each(|zone| member.zone.clone_from(zone));
         labels.region.iter().for_each(|region| member.region.clone_from(region));
     }
+
     members.iter_mut().filter(|member| leaving.contains(&member.store)).for_each(|member| member.weight = 0);
     Ok((members, replaced))
 }
 
 /// Returns whether the member needs a nonzero weight. Only one that was already leaving may keep weight 0.
 fn requires_weight(view: ChainView<'_>, changes: &Changes, member: &Member) -> bool {
-    let before = view.chain.newest().member_by_store(member.store).map(|index| view.chain.newest().member(index));
+    let before = view.chain.newest().member_with(member.store);
     let named = changes.weights.keys().any(|name| matches_name_or_id(member, name));
     named || before.is_none_or(|before| before.weight > 0)
 }

@@ -53,26 +53,28 @@ impl<'a> Placement<'a> {
     ) -> Self {
         let targets = shape.targets(width);
         let bounds = (1..=width).map(|n| shape.bounds(&targets[n - 1], n).loads).collect();
-        let everywhere = (1..=width).map(|n| groups_owning_all_partitions(shape, &targets[n - 1], n)).collect();
+        let required_groups = (1..=width).map(|n| groups_owning_all_partitions(shape, &targets[n - 1], n)).collect();
+
         let mut loads = vec![vec![0; shape.len()]; width];
         for (index, owner) in old.iter().enumerate().filter(|(_, owner)| **owner != FREE) {
             loads[index % width..].iter_mut().for_each(|load| load[*owner] += 1);
         }
+
         let zone_caps = (1..=width).map(|n| shape.zone_cap(n)).collect();
-        let owned = vec![Vec::new(); shape.len()];
+        let at_position = vec![Vec::new(); shape.len()];
         let lists = old.clone();
         Self {
             shape,
             stores,
             width,
             zone_caps,
-            required_groups: everywhere,
+            required_groups,
             bounds,
             loads,
             old,
             lists,
             position: 0,
-            at_position: owned,
+            at_position,
             restricted: Vec::new(),
         }
     }
@@ -146,6 +148,10 @@ impl<'a> Placement<'a> {
         self.load(member) > self.bound(member, bound) && !self.at_position[member].is_empty()
     }
 
+    fn members_below(&self, bound: LoadBound) -> Vec<usize> {
+        (0..self.shape.len()).filter(|member| self.is_below(*member, bound)).collect()
+    }
+
     fn is_below(&self, member: usize, bound: LoadBound) -> bool {
         self.load(member) < self.bound(member, bound)
     }
@@ -204,6 +210,7 @@ impl<'a> Placement<'a> {
                 self.assign(partition, member);
             }
         }
+
         for bound in [LoadBound::Min, LoadBound::Max] {
             for partition in 0..self.shape.q {
                 if self.owner(partition) == FREE
@@ -213,6 +220,7 @@ impl<'a> Placement<'a> {
                 }
             }
         }
+
         // If only full members are eligible, use the cheapest and rebalance later.
         for partition in 0..self.shape.q {
             if self.owner(partition) != FREE {
@@ -269,6 +277,7 @@ impl<'a> Placement<'a> {
         let previous = &mut previous[..self.width];
         previous[..self.position].copy_from_slice(&current[..self.position]);
         previous[self.position] = member;
+
         for at in self.position + 1..self.width {
             let stays = |owner: usize, listed: &[usize]| {
                 let in_zone = |other: &&usize| **other != FREE && self.shape.zones[**other] == self.shape.zones[owner];
@@ -278,6 +287,7 @@ impl<'a> Placement<'a> {
             let candidates = [current[at], current[self.position]];
             previous[at] = candidates.into_iter().find(|o| *o != FREE && stays(*o, settled)).unwrap_or(FREE);
         }
+
         let mut cost = 0;
         for index in self.position..self.width {
             let gains =
@@ -286,6 +296,7 @@ impl<'a> Placement<'a> {
             if index == self.position {
                 continue; // The caller balances the loads at this n.
             }
+
             let added = previous[..=index].iter().filter(|o| !current[..=index].contains(o)).map(|owner| (*owner, 1));
             let left = current[..=index].iter().filter(|o| !previous[..=index].contains(o)).map(|owner| (*owner, -1));
             for (owner, change) in added.chain(left).filter(|(owner, _)| *owner != FREE) {
@@ -314,7 +325,7 @@ impl<'a> Placement<'a> {
 
     /// Moves partitions directly from overloaded to underloaded members, cheapest first.
     fn move_directly(&mut self, from: LoadBound, to: LoadBound) {
-        let recipients: Vec<usize> = (0..self.shape.len()).filter(|member| self.is_below(*member, to)).collect();
+        let recipients = self.members_below(to);
         let mut ways = BinaryHeap::new();
         for donor in (0..self.shape.len()).filter(|member| self.is_above(*member, from)) {
             for partition in &self.at_position[donor] {
@@ -329,6 +340,7 @@ impl<'a> Placement<'a> {
                 }
             }
         }
+
         while let Some(Reverse((cost, rank, donor, partition, recipient))) = ways.pop() {
             if !self.is_above(donor, from) || !self.is_below(recipient, to) || self.owner(partition) != donor {
                 continue;
@@ -345,10 +357,11 @@ impl<'a> Placement<'a> {
     /// Shifts one unit of load from `donors` to an underloaded member along a shortest augmenting path. Returns `false`
     /// if there is none.
     fn move_along_path(&mut self, donors: Vec<usize>, to: LoadBound) -> bool {
-        let recipients: Vec<usize> = (0..self.shape.len()).filter(|member| self.is_below(*member, to)).collect();
+        let recipients = self.members_below(to);
         if recipients.is_empty() {
             return false;
         }
+
         let mut reached_by: Vec<Option<usize>> = vec![None; self.shape.len()];
         let mut unreached: Vec<usize> = (0..self.shape.len()).filter(|member| !donors.contains(member)).collect();
         let mut queue: VecDeque<Vec<usize>> = donors.into_iter().map(|donor| self.at_position[donor].clone()).collect();
@@ -361,10 +374,8 @@ impl<'a> Placement<'a> {
                     self.apply_path(recipient, &reached_by);
                     return true;
                 }
-                let (near, far) = unreached.into_iter().partition(|member| self.is_eligible(partition, *member));
-                unreached = far;
-                let near: Vec<usize> = near;
-                for member in near {
+
+                for member in unreached.extract_if(.., |member| self.is_eligible(partition, *member)) {
                     reached_by[member] = Some(partition);
                     queue.push_back(self.at_position[member].clone());
                 }

@@ -3,7 +3,6 @@
 use crate::protocol::index::{
     IndexError, IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name,
 };
-use crate::protocol::ring::changes::change;
 use crate::protocol::ring::trailer::Trailer;
 use crate::protocol::ring::{BucketKind, Layout, LayoutError, LayoutSpec};
 use crate::protocol::types::Bucket;
@@ -61,6 +60,7 @@ impl Layout {
             }
             None => {}
         }
+
         let settings = self.settings(bucket);
         settings.kind().check_indexable()?;
         if spec.scope == IndexScope::Group && settings.delimiter().is_none() {
@@ -69,6 +69,7 @@ impl Layout {
         if self.indexes_of(bucket).count() >= MAX_PER_BUCKET || self.indexes().len() >= MAX_PER_CLUSTER {
             return Err(IndexError::TooMany);
         }
+
         let id = self.next_index_id(bucket, name);
         Ok(Some(Index {
             bucket: bucket.clone(),
@@ -84,7 +85,7 @@ impl Layout {
         let mut trailer = self.trailer().cloned().unwrap_or_else(Trailer::new);
         change(&mut trailer.indexes);
         trailer.indexes.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
-        Self::with_trailer(change::successor(self), Some(trailer))
+        Self::with_trailer(self.next_spec(), Some(trailer))
     }
 
     pub(in crate::protocol::ring) fn with_indexes_of(self, other: &Self) -> Result<Self, LayoutError> {
@@ -93,7 +94,7 @@ impl Layout {
         }
         let trailer =
             Trailer { indexes: other.indexes().to_vec(), ..self.trailer().cloned().unwrap_or_else(Trailer::new) };
-        Self::with_trailer(self.spec().clone(), Some(trailer))
+        self.with_new_trailer(trailer)
     }
 
     /// Returns the indexes that a layout with `spec` inherits. A deleted bucket loses them, and a purge renews their IDs.
@@ -122,6 +123,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::ring::changes::chain::tests::founded;
+    use crate::protocol::ring::changes::change;
     use crate::protocol::ring::changes::restored::restored;
     use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, delete, purge, set};
     use crate::protocol::ring::trailer::tests::admitting;

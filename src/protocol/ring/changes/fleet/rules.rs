@@ -89,8 +89,7 @@ pub(crate) fn can_spare(view: ChainView<'_>, stores: &BTreeSet<StoreId>) -> bool
 pub(crate) fn next_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>) -> Option<Removal> {
     let own = seen.reports.get(&view.me)?;
     let newest = view.chain.newest();
-    let missing: BTreeSet<StoreId> =
-        own.missing.keys().copied().filter(|store| newest.member_by_store(*store).is_some()).collect();
+    let missing: BTreeSet<StoreId> = own.missing.keys().copied().filter(|store| newest.has_store(*store)).collect();
     if missing.is_empty() {
         None
     } else if own.has_majority {
@@ -113,6 +112,7 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
         };
         missing.iter().copied().filter(|store| is_majority(view.chain, |voter| has_seen(voter, store))).collect()
     };
+
     let overdue = agreed(&|absence| absence.duration >= seen.remove_after);
     let gone = agreed(&|absence| absence.is_gone);
     // A dead joiner holds up every other change, and has acknowledged no write alone.
@@ -120,16 +120,19 @@ fn agreed_removal(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTree
     let urgent = agreed(&|absence| {
         seen.is_urgent && absence.duration >= if absence.is_gone { URGENT_IF_GONE } else { URGENT_IF_SILENT }
     });
+
     let due: BTreeSet<StoreId> = overdue.iter().chain(dead_joiners).chain(&urgent).copied().collect();
     // The members of a cut region fall due one by one, and without the others no change could finish.
     if !due.is_empty() && seen.scope(view, missing, RemovalKind::Lossy).closes_nothing() {
         return Some(Removal { stores: due, kind: RemovalKind::Safe, scope: None });
     }
+
     // A stopping member that waited for these would fail to leave, and add its own data to the loss.
     let stores = &(&overdue | &urgent) & &gone;
     if stores.is_empty() {
         return None;
     }
+
     let scope = seen.scope(view, &stores, RemovalKind::Lossy);
     let kind = if scope.closes_nothing() { RemovalKind::Safe } else { RemovalKind::Lossy };
     Some(Removal { stores, kind, scope: Some(scope) })
@@ -143,7 +146,7 @@ fn must_force(view: ChainView<'_>, seen: &RemovalInputs<'_>, missing: &BTreeSet<
             && report.missing.keys().eq(missing)
             && report.missing.values().all(|absence| absence.is_gone && absence.duration >= seen.remove_after)
     };
-    let mut survivors = newest.members().iter().map(|member| member.store).filter(|store| !missing.contains(store));
+    let mut survivors = newest.stores().filter(|store| !missing.contains(store));
     !is_majority(view.chain, |voter| !missing.contains(&voter))
         && survivors.all(|store| store >= view.me && seen.reports.get(&store).is_some_and(agrees))
 }
