@@ -15,15 +15,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tracing::{error, info, warn};
 
-use super::consensus::RPC_TIMEOUT;
+use super::consensus::{RPC_TIMEOUT, reply_if_closed};
 use super::layout_manager::{LayoutManager, LocalProgress, POLL_INTERVAL};
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::bugs;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
+use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, WirePaxosReply as WireReply};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
-use crate::protocol::paxos::{AcceptorRecovery, Decided, DecisionId, Record, Reply, Value};
+use crate::protocol::paxos::{AcceptorRecovery, DecisionId, Record, Reply};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::StoreId;
 
@@ -32,7 +32,7 @@ pub(super) fn record_entry(decision: DecisionId, record: &Record) -> (Bytes, Byt
     (Bytes::from_static(meta_keys::ACCEPTOR), [&decision.0[..], &record.encode()].concat().into())
 }
 
-fn successor_decision_id(parent: &Layout) -> DecisionId {
+pub(super) fn successor_decision_id(parent: &Layout) -> DecisionId {
     DecisionId(parent.hash().0)
 }
 
@@ -100,11 +100,7 @@ impl LayoutManager {
                 Ok(None) => recovery = None,
                 Err(error) => error!(fault = %error, "failed to read or store the Paxos record for the next layout"),
             }
-            tokio::select! {
-                biased;
-                changed = changes.changed() => if changed.is_err() { return },
-                () = self.inner.env.clock.sleep(POLL_INTERVAL) => {}
-            }
+            let _ = self.inner.env.timeout(POLL_INTERVAL, changes.changed()).await;
         }
     }
 
@@ -116,30 +112,32 @@ impl LayoutManager {
     ) -> Result<Option<Layout>, ReplicaError> {
         let inner = &self.inner;
         let mut progress = inner.progress.lock().await;
-        let Some(snapshot) = self.snapshot().filter(|snapshot| snapshot.is_member()) else { return Ok(None) };
+        let Some(snapshot) = self.member_snapshot() else { return Ok(None) };
         let newest = snapshot.newest().clone();
-        let before = inner.voting_suspended.load(Ordering::Acquire);
         let decision = successor_decision_id(&newest);
-        let mute = self.needs_acceptor_recovery()?;
-        inner.voting_suspended.store(mute, Ordering::Release);
-        if !mute {
+
+        let is_needed = self.needs_acceptor_recovery()?;
+        let was_suspended = inner.voting_suspended.swap(is_needed, Ordering::AcqRel);
+        if !is_needed {
             return Ok(None);
         }
-        if !before {
+        if !was_suspended {
             warn!(
                 version = newest.version() + 1,
                 "a rollback may have erased this node's Paxos promises; it will not vote on the next layout \
                  until every member has aborted its running proposals"
             );
         }
+
         if recovery.as_ref().is_none_or(|recovery| recovery.decision() != decision) {
-            *recovery = Some(AcceptorRecovery::new(decision, newest.members().iter().map(|member| member.store)));
+            *recovery = Some(AcceptorRecovery::new(decision, snapshot.member_stores()));
         }
         // Assume the highest `sync_ack` possible before the rollback.
         let attested = Bytes::copy_from_slice(&newest.version().to_be_bytes());
         let regained =
             recovery.as_ref().and_then(|acceptor| acceptor.record(inner.replica.identity().node(), attested));
         let Some(record) = regained else { return Ok(Some(newest)) };
+
         // The store may have accepted the newest layout, and so promised not to `sync_ack` older ones.
         let pledged = progress.sync_ack_fence.max(newest.version());
         inner.replica.persist_meta(vec![record_entry(decision, &record), Self::sync_ack_fence_entry(pledged)]).await?;
@@ -147,6 +145,7 @@ impl LayoutManager {
         inner.replica.clear_rollback_flag().await?;
         inner.voting_suspended.store(false, Ordering::Release);
         drop(progress);
+
         inner.metrics.layout.voices_regained.inc();
         info!(
             version = newest.version() + 1,
@@ -181,11 +180,7 @@ impl LayoutManager {
             return (store, self.abort_proposals(decision).ok());
         }
         let body = RequestBody::Renounce(AbortProposalsRequest { decision: Bytes::copy_from_slice(&decision.0) });
-        let reply = match self.inner.peers.call(store, body, 0, RPC_TIMEOUT).await.map(|reply| reply.into_body()) {
-            Ok(Some(ReplyBody::Decided(wire))) => wire.reply(decision).ok(),
-            _ => None,
-        };
-        (store, reply)
+        (store, self.call_voter(store, body, decision, RPC_TIMEOUT).await)
     }
 
     /// Aborts this node's proposals for `decision`, or returns the chosen value if it is known.
@@ -193,12 +188,10 @@ impl LayoutManager {
         // Abort before reading the history, so that no running proposal can conclude in between.
         let tried = self.proposals().abort(decision);
         let Some(snapshot) = self.snapshot() else { return Ok(Reply::OtherDecision) };
-        let is_requested = |layout: &&Layout| successor_decision_id(layout) == decision;
-        let Some(parent) = snapshot.chain.layouts().iter().find(is_requested) else { return Ok(Reply::OtherDecision) };
-        if let Some(next) = snapshot.chain.get(parent.version() + 1) {
-            let value = Value::new(next.encode());
-            return Ok(Reply::Decided(Decided { decision, value, attestations: Default::default() }));
+        if let Some(reply) = reply_if_closed(&snapshot.chain, decision) {
+            return Ok(reply);
         }
+
         let Some(tried) = tried else { return Ok(Reply::OtherDecision) };
         let promised = self.acceptor_record(decision)?.and_then(|record| record.promised);
         Ok(Reply::Renounced { highest: tried.max(promised.map_or(0, |ballot| ballot.round)) })

@@ -18,7 +18,6 @@ use super::join_wait::{JoinWait, MissingMajority};
 use super::member_watch::MemberWatch;
 use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::Replica;
 use crate::platform::env::{Bug, Env};
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
@@ -111,14 +110,19 @@ impl Plan {
             down_for,
         };
         let AutoChange { proposal, declined, postponed } = find_auto_change(view, &seen);
+
         let rescue = || {
             if !situation.is_complete {
                 return rescue::replan(view, &seen);
             }
-            let unsteady = situation.unsteady.as_ref().filter(|_| situation.auto_join)?;
+            if !situation.auto_join {
+                return None;
+            }
+            let unsteady = situation.unsteady.as_ref()?;
             let down_for = |store| unsteady.contains(&store).then_some(Duration::ZERO);
             rescue::rebalance(view, &AutoChangeInputs { down_for: &down_for, ..seen })
         };
+
         let as_rescue = |(reason, layout)| (Reason::Rescue(reason), layout);
         let change = rescue::abort_if_harmful(view, &seen, &situation.stalled)
             .map(as_rescue)
@@ -137,7 +141,6 @@ pub struct AutoLayout {
 struct Inner {
     env: Env,
     manager: LayoutManager,
-    replica: Replica,
     peers: Peers,
     joiners: Joiners,
     auto_join: Setting<bool>,
@@ -158,12 +161,10 @@ impl AutoLayout {
     /// Starts the background task. Waiting nodes are admitted while `auto_join` is on.
     #[must_use]
     pub fn start(env: &Env, manager: LayoutManager, peers: Peers, joiners: Joiners, auto_join: Setting<bool>) -> Self {
-        let replica = manager.inner.replica.clone();
         let inner = Inner {
             env: env.clone(),
             members: MemberWatch::start(&manager),
             manager,
-            replica,
             peers,
             joiners,
             auto_join,
@@ -171,6 +172,7 @@ impl AutoLayout {
             broken_links: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
+
         this.inner.peers.register(this.clone(), |this, caller, _: QueryReachability| async move {
             let waits_for = this.join_wait(&caller.hello).map(|wait| wait.to_string());
             Reachability { problem: this.inner.joiners.problem_of(caller.hello.store), waits_for }
@@ -201,6 +203,7 @@ impl AutoLayout {
         let needed: Vec<String> =
             self.members_needed_for_join().into_iter().map(|it| snapshot.chain.name(it)).collect();
         let declined = self.declined_joins().into_iter().find(|declined| declined.joiner() == joiner.name);
+
         Some(if let Some(missing) = MissingMajority::find(&snapshot, &peers.up()) {
             JoinWait::NoMajority(missing)
         } else if !auto_join.get() || joiners.waits_for_plan(joiner.store) {
@@ -229,6 +232,7 @@ impl AutoLayout {
                 self.propose_new_addresses().await;
                 continue;
             };
+
             let since =
                 pending.as_ref().filter(|(what, _)| what.is_same_kind(&reason)).map_or(now, |(_, since)| *since);
             pending = Some((reason.clone(), since));
@@ -237,36 +241,39 @@ impl AutoLayout {
             if now.since(since) < hold + self.stagger_delay() {
                 continue;
             }
+
             pending = None;
-            let Some(agreed) = self.agreed_observations(&snapshot, own).await else { continue };
-            let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan) else { continue };
-            let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout) else {
-                continue;
-            };
-            // The poll took time, in which the layout may have changed or completed.
-            if self.inner.manager.snapshot().is_none_or(|current| !current.routes_like(&snapshot)) {
-                continue;
+            if let Some(agreed) = self.agreed_observations(&snapshot, own).await
+&& let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan)
+&& let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout)
+// The poll took time, in which the layout may have changed or completed.
+&& self.inner.manager.snapshot().is_some_and(|current| current.routes_like(&snapshot))
+            {
+                self.propose(&reason, layout).await;
             }
-            let names = self.removed_names(&layout);
-            let is_checked =
-                !matches!(reason, Reason::Routine(AutoChangeReason::Replace(_) | AutoChangeReason::Leave(_)));
-            if is_checked && !names.is_empty() && !self.can_remove_without_data_loss(&reason, &layout).await {
-                if let Some(Plan { declined, .. }) = &mut *self.inner.own_plan.lock() {
-                    declined
-                        .retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
-                    declined.extend(names.iter().cloned().map(JoinDeclined::MayLose));
-                }
-                continue;
+        }
+    }
+
+    /// Proposes a change, unless it removes members that may have the only copies of acknowledged writes.
+    async fn propose(&self, reason: &Reason, layout: Layout) {
+        let names = self.removed_names(&layout);
+        let is_checked = !matches!(reason, Reason::Routine(AutoChangeReason::Replace(_) | AutoChangeReason::Leave(_)));
+        if is_checked && !names.is_empty() && !self.can_remove_without_data_loss(reason, &layout).await {
+            if let Some(Plan { declined, .. }) = &mut *self.inner.own_plan.lock() {
+                declined.retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
+                declined.extend(names.into_iter().map(JoinDeclined::MayLose));
             }
-            match self.inner.manager.propose(layout, PROPOSAL_TIMEOUT).await {
-                Ok(ProposalOutcome::Won { layout, .. }) => {
-                    info!(version = layout.version(), why = %reason, "committed an automatic layout change")
-                }
-                // Another change may have come first; re-evaluate at the next poll.
-                Ok(ProposalOutcome::Conflict { .. }) | Err(ProposeError::NotNow(_) | ProposeError::NotServing) => {}
-                Err(error) => {
-                    warn!(why = %reason, failed = %error, "automatic layout change failed; it will be retried")
-                }
+            return;
+        }
+
+        match self.inner.manager.propose(layout, PROPOSAL_TIMEOUT).await {
+            Ok(ProposalOutcome::Won { layout, .. }) => {
+                info!(version = layout.version(), why = %reason, "committed an automatic layout change")
+            }
+            // Another change may have come first; re-evaluate at the next poll.
+            Ok(ProposalOutcome::Conflict { .. }) | Err(ProposeError::NotNow(_) | ProposeError::NotServing) => {}
+            Err(error) => {
+                warn!(why = %reason, failed = %error, "automatic layout change failed; it will be retried")
             }
         }
     }
@@ -291,6 +298,7 @@ impl AutoLayout {
         if !snapshot.newest().members().iter().any(has_moved) || !self.stagger_delay().is_zero() {
             return None;
         }
+
         let up = peers.up();
         let mut members = snapshot.newest().members().to_vec();
         for member in members.iter_mut().filter(|member| has_moved(member)) {
@@ -302,6 +310,7 @@ impl AutoLayout {
             member.peer_address.clone_from(&hello.peer_address);
             member.client_address.clone_from(&hello.client_address);
         }
+
         change::readdress(snapshot.newest(), members).ok()
     }
 
@@ -310,11 +319,16 @@ impl AutoLayout {
         let Inner { manager, members, own_plan, .. } = &*self.inner;
         let snapshot =
             manager.snapshot().filter(|snapshot| snapshot.is_member() && manager.join_state() == JoinState::Serving)?;
+
         // A joiner must not give itself partitions against the members' settings.
-        let Some(own) = members.observe(&snapshot).filter(|_| !snapshot.newest().awaits_partitions(snapshot.me)) else {
-            *own_plan.lock() = None;
-            return None;
+        let own = match members.observe(&snapshot) {
+            Some(own) if !snapshot.newest().awaits_partitions(snapshot.me) => own,
+            _ => {
+                *own_plan.lock() = None;
+                return None;
+            }
         };
+
         let (reason, _) = self.plan(&snapshot, &own, &mut own_plan.lock())?;
         Some((snapshot, own, reason))
     }
@@ -325,6 +339,7 @@ impl AutoLayout {
         if buggify.injects(Bug::DecideOnOwnView) {
             return Some(own);
         }
+
         let reports = self.inner.members.poll(snapshot, &own).await;
         let majority = Observations::of_majority(&snapshot.chain, &reports)?;
         *self.inner.broken_links.lock() = majority.broken_links(&reports).collect();
@@ -346,9 +361,10 @@ impl AutoLayout {
         let down_for = |store| seen.down_for(&snapshot.chain, store);
         let limits_passed =
             |time| [rescue::ABORT_AFTER, GIVE_UP_AFTER].into_iter().filter(|limit| time >= *limit).count();
-        let stores = snapshot.newest().members().iter().map(|member| member.store);
-        let down: Vec<_> = stores.filter_map(|store| Some((store, limits_passed(down_for(store)?)))).collect();
+        let down: Vec<_> =
+            snapshot.member_stores().filter_map(|store| Some((store, limits_passed(down_for(store)?)))).collect();
         let applicants = joiners.now().into_iter().filter(|joiner| !joiner.by_plan);
+
         let situation = Situation {
             newest: snapshot.newest().version(),
             live_from: snapshot.chain.live_from(),
@@ -356,13 +372,14 @@ impl AutoLayout {
             is_synced: view.all_synced(snapshot.newest()),
             applicants: applicants.map(|joiner| joiner.member).collect(),
             auto_join: auto_join.get(),
-            recovering: self.members_needing_recovery(),
+            recovering: manager.members_needing_recovery(snapshot),
             pledged: manager.sync_ack_fence(),
             awaited: if down.is_empty() { Vec::new() } else { view.pending_steps() },
             down,
             stalled: seen.stalled.clone(),
             unsteady: self.stagger_delay().is_zero().then(|| seen.unsteady.clone()),
         };
+
         if last.as_ref().is_none_or(|last| last.situation != situation) {
             let mut plan = Plan::new(snapshot, situation, &down_for);
             let removed = plan.change.as_ref().map(|(_, layout)| self.removed_names(layout)).unwrap_or_default();
@@ -387,52 +404,33 @@ impl AutoLayout {
     /// Returns whether the members missing from `next` can be removed without losing acknowledged writes. Promises not
     /// to advance this node's `sync_ack` in the existing layouts, so that the result stays valid.
     async fn can_remove_without_data_loss(&self, reason: &Reason, next: &Layout) -> bool {
-        let recovering = self.members_needing_recovery();
-        let none_skipped = BTreeSet::new();
-        let snapshot = self.inner.manager.snapshot();
+        let manager = &self.inner.manager;
+        let Some(snapshot) = manager.snapshot() else { return false };
+        let recovering = manager.members_needing_recovery(&snapshot);
+        let gone: BTreeSet<_> =
+            snapshot.member_stores().filter(|store| next.member_by_store(*store).is_none()).collect();
+        let nobody = BTreeSet::new();
         let allowed = |pledge| {
-            snapshot.as_ref().is_some_and(|snapshot| {
-                let members = snapshot.newest().members().iter().map(|member| member.store);
-                let gone: BTreeSet<StoreId> = members.filter(|store| next.member_by_store(*store).is_none()).collect();
-                let lost = |gone, in_doubt| data_loss_risks(&snapshot.chain, gone, in_doubt, &[pledge]);
-                match reason {
-                    Reason::Routine(AutoChangeReason::Skip(..)) => lost(&gone, &recovering).is_empty(),
-                    // Recovering replicas may be waiting for this joiner, so only require that removing it adds no
-                    // risk.
-                    _ => lost(&gone, &none_skipped) == lost(&none_skipped, &none_skipped),
-                }
-            })
+            let lost = |gone, in_doubt| data_loss_risks(&snapshot.chain, gone, in_doubt, &[pledge]);
+            match reason {
+                Reason::Routine(AutoChangeReason::Skip(..)) => lost(&gone, &recovering).is_empty(),
+                // Recovering replicas may be waiting for this joiner, so only require that removing it adds no risk.
+                _ => lost(&gone, &nobody) == lost(&nobody, &nobody),
+            }
         };
+
         // The fence stops the newest layout from completing, so only set it if the removal would be allowed.
-        let sync_ack = snapshot.as_ref().map_or(u64::MAX, |snapshot| snapshot.view().own().sync_ack);
-        if !allowed((self.inner.replica.identity().store(), sync_ack)) {
+        if !allowed((snapshot.me, snapshot.view().own().sync_ack)) {
             return false;
         }
-        let pledge = match self.inner.manager.fence_sync_acks().await {
-            Ok(pledge) => pledge,
+
+        match manager.fence_sync_acks().await {
+            Ok(pledge) => allowed(pledge),
             Err(error) => {
                 warn!(fault = %error, "failed to store this node's layout progress; postponing the automatic member removal");
-                return false;
+                false
             }
-        };
-        allowed(pledge)
-    }
-
-    /// Returns the members that report partitions needing recovery.
-    fn members_needing_recovery(&self) -> BTreeSet<StoreId> {
-        let Inner { manager, peers, replica, .. } = &*self.inner;
-        let me = replica.identity().store();
-        let up = peers.up();
-        let doubtful = |store: StoreId| {
-            if store == me {
-                !replica.health().unsynced().is_empty()
-            } else {
-                up.get(store).is_some_and(|peer| peer.flags().needs_recovery())
-            }
-        };
-        let newest = manager.newest();
-        let members = newest.iter().flat_map(|layout| layout.members()).map(|member| member.store);
-        members.filter(|store| doubtful(*store)).collect()
+        }
     }
 
     /// Returns the delay that lets live members with lower store ids propose first.

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tracing::{error, info};
 
 use super::fleet::Discovery;
-use super::joiners::Joiners;
+use super::joiners::{Joiners, member_entry};
 use super::replacement::ReplacementGuard;
 use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
@@ -134,6 +134,7 @@ impl ClusterService {
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
             joiner_space::free_space(&replica)
         });
+
         let inner = Inner {
             replacement_guard: ReplacementGuard::new(NodeContext::of(&manager), replaces),
             cluster_exists,
@@ -214,6 +215,7 @@ impl ClusterService {
             Ok(directory) => directory,
             Err(error) => return self.refuse_to_serve(format!("the data directory cannot be read: {error}")),
         };
+
         let BootstrapOptions { me, terms, .. } = inner.options.clone();
         let is_fresh = directory == DirectoryContents::Fresh;
         if is_fresh && self.resolves_seeds() {
@@ -221,29 +223,18 @@ impl ClusterService {
         }
         let seeds = if is_fresh { self.seeds_for_round(None).await } else { self.current_seeds() };
         let terms = BootstrapParams { seeds, ..terms };
+
         let options = StartOptions {
             fleet_time: inner.is_fleet.then(|| inner.env.clock.wall()),
             lowest_release: self.wants_format_5().then(Release::current),
             cluster_exists: inner.cluster_exists.is_some(),
         };
         let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, options);
-        self.with_state(|slot| *slot = Some(bootstrap));
+        *inner.bootstrap.lock() = Some(bootstrap);
+
         loop {
             step = match step {
-                BootstrapStep::Serve(chain) => {
-                    let layout = chain.newest().clone();
-                    let begun = async {
-                        inner.replacement_guard.start(&chain, !is_fresh).await?;
-                        inner.manager.begin(chain).await
-                    };
-                    if let Err(error) = begun.await {
-                        return self.refuse_to_serve(format!("the data directory cannot be read: {error}"));
-                    }
-                    let cluster = layout.cluster();
-                    info!(%cluster, version = layout.version(), members = layout.members().len(), "this node is a member of the cluster");
-                    inner.peers.update_hello(|hello| hello.cluster = Some(layout.handshake_id()));
-                    return Some(layout);
-                }
+                BootstrapStep::Serve(chain) => return self.become_member(chain, !is_fresh).await,
                 BootstrapStep::Found(chain) | BootstrapStep::Adopt(chain) => match inner.manager.flush(&chain).await {
                     Ok(()) => self.advance(Bootstrap::on_flushed),
                     Err(error) => return self.refuse_to_serve(format!("the layout could not be stored: {error}")),
@@ -289,10 +280,27 @@ impl ClusterService {
         }
     }
 
+    async fn become_member(&self, chain: Chain, has_restarted: bool) -> Option<Layout> {
+        let Inner { manager, peers, replacement_guard, .. } = &*self.inner;
+        let layout = chain.newest().clone();
+        let begun = async {
+            replacement_guard.start(&chain, has_restarted).await?;
+            manager.begin(chain).await
+        };
+        if let Err(error) = begun.await {
+            return self.refuse_to_serve(format!("the data directory cannot be read: {error}"));
+        }
+
+        let cluster = layout.cluster();
+        info!(%cluster, version = layout.version(), members = layout.members().len(), "this node is a member of the cluster");
+        peers.update_hello(|hello| hello.cluster = Some(layout.handshake_id()));
+        Some(layout)
+    }
+
     async fn become_guest(&self, chain: Chain) -> Option<Layout> {
         let Inner { manager, peers, options, .. } = &*self.inner;
         let layout = chain.newest().clone();
-        self.with_state(|bootstrap| *bootstrap = None);
+        *self.inner.bootstrap.lock() = None;
         if let Err(error) = manager.begin_as_guest(chain, &options.me.region).await {
             return self.refuse_to_serve(format!("the layout could not be stored: {error}"));
         }
@@ -326,15 +334,11 @@ impl ClusterService {
         None
     }
 
-    fn with_state<T>(&self, change: impl FnOnce(&mut Option<Bootstrap>) -> T) -> T {
-        change(&mut self.inner.bootstrap.lock())
-    }
-
     fn advance(&self, event: impl FnOnce(&mut Bootstrap) -> BootstrapStep) -> BootstrapStep {
-        self.with_state(|bootstrap| match bootstrap {
+        match &mut *self.inner.bootstrap.lock() {
             Some(bootstrap) => event(bootstrap),
             None => BootstrapStep::Wait { why: "starting".into() },
-        })
+        }
     }
 
     /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
@@ -351,6 +355,7 @@ impl ClusterService {
             let address = self.inner.seeds.lock().configured(seed);
             probes.push(async move { (seed, self.probe(&address, discovery).await, address) });
         }
+
         let mut members = Vec::new();
         let Inner { env, peers, survivors, is_fleet, options, cluster_exists, .. } = &*self.inner;
         // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
@@ -361,6 +366,7 @@ impl ClusterService {
         let is_too_early = delay.is_some();
         let unanswered = if seeds.is_empty() { "it has no other seed" } else { "waiting for the seeds to answer" };
         let mut next = BootstrapStep::Wait { why: delay.unwrap_or_else(|| unanswered.into()) };
+
         while let Some((seed, mut result, address)) = probes.next().await {
             if is_too_early && matches!(result, ProbeResult::Fresh { .. }) {
                 continue;
@@ -372,13 +378,17 @@ impl ClusterService {
             if !is_member && !seeds.contains(seed) {
                 continue;
             }
-            self.inner.has_found_cluster.fetch_or(is_member, Ordering::AcqRel);
-            members.extend(is_member.then_some(address));
+
+            if is_member {
+                self.inner.has_found_cluster.store(true, Ordering::Release);
+                members.push(address);
+            }
             next = self.advance(|bootstrap| bootstrap.on_probe_result(round, seed, result));
             if !matches!(next, BootstrapStep::Wait { .. }) {
                 return next;
             }
         }
+
         if checks_survivors
             && members.is_empty()
             && let Some(why) = survivors.check(peers, seeds, PROBE_TIMEOUT).await
@@ -414,11 +424,13 @@ impl ClusterService {
             self.inner.peers.call_address(seed, request, PROBE_TIMEOUT).await
         };
         let result = call.await;
+
         match &result {
             Ok(answer) => self.inner.seeds.lock().reached_peer(seed, &answer.from.peer_address),
             Err(error) if error.reached_self() => self.inner.seeds.lock().reached_self(seed),
             Err(_) => {}
         }
+
         let result = match result {
             Ok(answer) => match answer.reply.into_body() {
                 Some(ReplyBody::Probed(probed)) => {
@@ -432,9 +444,10 @@ impl ClusterService {
             },
             Err(error) => ProbeResult::Silent(error.to_string()),
         };
+
         if matches!(result, ProbeResult::Fresh { .. }) && self.wants_format_5() {
             match reachability::query_release(&self.inner.peers, seed).await {
-                Ok(release) => self.with_state(|state| state.iter_mut().for_each(|it| it.on_seed_release(release))),
+                Ok(release) => self.inner.bootstrap.lock().iter_mut().for_each(|it| it.on_seed_release(release)),
                 Err(error) => return ProbeResult::Silent(error.to_string()),
             }
         }
@@ -452,24 +465,12 @@ impl ClusterService {
                         "its [cluster] settings differ: it has {remote}; this node has {local}"
                     ));
                 }
-                let member = Member {
-                    node: from.node,
-                    store: from.store,
-                    name: from.name.clone(),
-                    region: from.region.clone(),
-                    zone: from.zone.clone(),
-                    weight: probed.weight,
-                    peer_address: from.peer_address.clone(),
-                    client_address: from.client_address.clone(),
-                };
-                ProbeResult::Fresh { member, seeds: probed.seeds }
+                ProbeResult::Fresh { member: member_entry(from, probed.weight), seeds: probed.seeds }
             }
             None => ProbeResult::Busy,
         }
     }
-}
 
-impl ClusterService {
     fn handle_probe(&self, from: &Hello, probe: Probe) -> Reply {
         let weight = self.inner.options.me.weight;
         let answer = match self.inner.manager.snapshot() {
@@ -479,10 +480,9 @@ impl ClusterService {
             // The history may have grown since bootstrap.
             Some(snapshot) => Some(ProbeAnswer::Ring((*snapshot.chain).clone())),
             None if self.inner.survivors.forbid_bootstrap() => None,
-            None => {
-                self.with_state(|bootstrap| bootstrap.as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)))
-            }
+            None => self.inner.bootstrap.lock().as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)),
         };
+
         let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight };
         Reply::new(ReplyBody::Probed(match answer {
             Some(ProbeAnswer::Ring(chain)) => {
@@ -518,7 +518,7 @@ impl ClusterService {
         }
     }
 
-    async fn handle_layouts_request(&self, from: &Hello, request: Layouts) -> Reply {
+    fn handle_layouts_request(&self, from: &Hello, request: Layouts) -> Reply {
         if self.inner.peers.hello().cluster != from.cluster {
             return Reply::refused(RefusalCode::NotOwner, "layouts are only sent to nodes of the same cluster");
         }
@@ -532,7 +532,7 @@ impl Service for ClusterService {
         Box::pin(async move {
             match request.ask {
                 Some(RequestBody::Probe(probe)) => this.handle_probe(&from, probe),
-                Some(RequestBody::Layouts(request)) => this.handle_layouts_request(&from, request).await,
+                Some(RequestBody::Layouts(request)) => this.handle_layouts_request(&from, request),
                 Some(RequestBody::Decide(decide)) => {
                     // An acceptor needs the parent layout, so catch up with the proposer first.
                     this.inner.manager.catch_up_with_sender(&from, request.head).await;

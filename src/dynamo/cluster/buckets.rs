@@ -61,7 +61,6 @@ struct Inner {
     current: ArcSwap<HashedTable>,
     /// Held during a flush, so updates are published in the order they reach the disk.
     flushing: tokio::sync::Mutex<()>,
-    changes: watch::Sender<u64>,
 }
 
 /// The gossiped settings that the released [`BucketValues`] cannot gain.
@@ -165,10 +164,10 @@ impl BucketSettingsManager {
                 table.merge(&bucket, &settings);
             }
         }
+
         let current = ArcSwap::from_pointee(HashedTable { hash: table.hash(), table, changed_at: env.clock.now() });
         let flushing = tokio::sync::Mutex::default();
-        let changes = watch::channel(0).0;
-        let inner = Inner { env: env.clone(), replica, peers, manager, current, flushing, changes };
+        let inner = Inner { env: env.clone(), replica, peers, manager, current, flushing };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -224,43 +223,50 @@ impl BucketSettingsManager {
         let before = table.hash();
         let newest = inner.manager.newest();
         let prune = |table: &mut SettingsTable| newest.as_ref().map_or_else(Vec::new, |layout| table.prune(layout));
+
         // A deleted bucket must not fill the table for its successor.
         let mut gone = prune(&mut table);
-        let merged =
-            entries.into_iter().filter_map(|(bucket, settings)| table.merge(&bucket, &settings).then_some(bucket));
-        let merged: BTreeSet<Bucket> = merged.collect();
+        let mut merged = BTreeSet::new();
+        for (bucket, settings) in entries {
+            if table.merge(&bucket, &settings) {
+                merged.insert(bucket);
+            }
+        }
         gone.extend(prune(&mut table));
         gone.retain(|bucket| table.get(bucket).is_none());
         if table.hash() == before {
             return Ok(());
         }
+
         let records = merged.iter().filter_map(|bucket| Some((settings_key(bucket), table.get(bucket)?.encode())));
         let records: Vec<_> = records.collect();
         if !records.is_empty() {
             inner.replica.persist_meta(records).await?;
         }
+
         inner.current.store(Arc::new(HashedTable { hash: table.hash(), table, changed_at: inner.env.clock.now() }));
-        inner.changes.send_modify(|count| *count += 1);
         inner.replica.delete_meta(gone.iter().map(settings_key).collect()).await
     }
 
     /// Merges a member's entries, and replies with the local table if the hashes differ.
     pub(super) async fn handle_exchange(&self, from: &Hello, newest_layout: u64, theirs: BucketTable) -> Reply {
         self.inner.manager.catch_up_with_sender(from, newest_layout).await;
-        let member = |snapshot: &LayoutSnapshot| {
-            let is_listed = snapshot.chain.live().iter().any(|layout| layout.member_by_store(from.store).is_some());
-            (is_listed || self.inner.peers.guests().contains(from.store))
-                && !snapshot.chain.removed_stores().contains(&from.store)
+        let is_member = |snapshot: &Arc<LayoutSnapshot>| {
+            let is_known =
+                snapshot.chain.member(from.store).is_some() || self.inner.peers.guests().contains(from.store);
+            is_known && !snapshot.is_removed(from.store)
         };
-        if !self.inner.manager.borrow_snapshot().as_ref().is_some_and(|snapshot| member(snapshot)) {
+        if !self.inner.manager.borrow_snapshot().as_ref().is_some_and(is_member) {
             return Reply::refused(RefusalCode::NotOwner, "bucket settings are only exchanged between cluster members");
         }
+
         let Some(entries) = decode_table(&theirs) else {
             return Reply::refused(RefusalCode::Malformed, "the settings table exceeds the maximum number of buckets");
         };
         if let Err(error) = self.merge_entries(entries).await {
             return Reply::refused(error.refusal(), error.to_string());
         }
+
         let current = self.inner.current.load();
         Reply::new(ReplyBody::Buckets(table_reply(&current.table, current.hash, &theirs.hash)))
     }
@@ -274,6 +280,7 @@ impl BucketSettingsManager {
         let hash = self.inner.current.load().hash;
         let request = encode_table(hash, entries.iter().map(|(bucket, settings)| (bucket, settings)));
         let reply = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT).await?;
+
         let newest_layout = reply.head;
         let message = match reply.into_body() {
             Some(ReplyBody::Buckets(message)) => message,
@@ -292,29 +299,25 @@ impl BucketSettingsManager {
     /// Like [`Self::exchange_with`], but fails unless each side then has the layouts that the other had.
     async fn sync_with(&self, store: StoreId, entries: &[(Bucket, GossipedSettings)]) -> Result<(), ExchangeError> {
         let manager = &self.inner.manager;
-        let newest = || manager.newest().map_or(0, |layout| layout.version());
-        let ours = newest();
+        let ours = manager.newest_version();
         let theirs = self.exchange_with(store, entries).await?;
         if self.inner.env.buggify.injects(Bug::ChangeInStaleLayout) {
             return Ok(());
         }
-        if theirs > newest() {
+
+        if theirs > manager.newest_version() {
             manager.catch_up(store, theirs).await.map_err(|_| ExchangeError::OtherLayout)?;
         }
-        if (ours..=newest()).contains(&theirs) { Ok(()) } else { Err(ExchangeError::OtherLayout) }
+        if (ours..=manager.newest_version()).contains(&theirs) { Ok(()) } else { Err(ExchangeError::OtherLayout) }
     }
 
     /// Repeats [`Self::sync_with`] until `deadline`, and returns whether it succeeded.
     async fn sync_until(&self, store: StoreId, entries: &[(Bucket, GossipedSettings)], deadline: Mono) -> bool {
-        let clock = &self.inner.env.clock;
-        while let Err(reason) = self.sync_with(store, entries).await {
+        let delay_after = |reason: &ExchangeError, _| {
             debug!(%store, why = reason.to_string(), "failed to send bucket settings to a member");
-            if clock.now() + RETRY_DELAY >= deadline {
-                return false;
-            }
-            clock.sleep(RETRY_DELAY).await;
-        }
-        true
+            Some(RETRY_DELAY)
+        };
+        self.inner.env.deadline(deadline).retry(|| self.sync_with(store, entries), delay_after).await.is_ok()
     }
 
     /// Sends `entries` to all members, and returns those that have not answered. Waits for a majority, and then briefly
@@ -333,10 +336,8 @@ impl BucketSettingsManager {
         let mut wait_until = deadline;
         loop {
             // A reply can bring a layout with other members.
-            let snapshot = self.inner.manager.snapshot().filter(|snapshot| snapshot.is_member());
-            let snapshot = snapshot.ok_or(SettingsUpdateError::NotServing)?;
-            let stores = snapshot.newest().members().iter().map(|member| member.store);
-            let missing: BTreeSet<_> = stores.filter(|store| !answered.contains(store)).collect();
+            let snapshot = self.inner.manager.member_snapshot().ok_or(SettingsUpdateError::NotServing)?;
+            let missing: BTreeSet<_> = snapshot.member_stores().filter(|store| !answered.contains(store)).collect();
             for store in missing.iter().copied().filter(|store| asked.insert(*store)) {
                 let this = self.clone();
                 let entries = entries.to_vec();
@@ -347,6 +348,7 @@ impl BucketSettingsManager {
                     let _ = acks.send(this.sync_until(store, &entries, deadline).await.then_some(store));
                 });
             }
+
             let majority = check_majority(&snapshot, &|store| answered.contains(&store));
             let now = env.clock.now();
             if pending == 0 || now >= wait_until || majority.is_ok() && !needs_more(&missing) {
@@ -415,11 +417,13 @@ impl BucketSettingsManager {
         let inner = &self.inner;
         let deadline = inner.env.clock.now() + timeout;
         let author = inner.replica.identity().node();
+
         let lock = inner.flushing.lock().await;
         let before = self.settings(bucket, id);
         if !precondition(before.as_ref()) {
             return Err(SettingsUpdateError::Changed);
         }
+
         let before = before.map_or(Stamp::default(), |settings| settings.stamp());
         let stamp = Stamp::at(inner.peers.clock().now().estimate()).max(before.next());
         let entry = (
@@ -428,6 +432,7 @@ impl BucketSettingsManager {
         );
         self.merge_entries_locked(vec![entry.clone()], &lock).await?;
         drop(lock);
+
         let has_healthy_member = |missing: &BTreeSet<StoreId>| {
             let up = inner.peers.up();
             missing.iter().any(|store| up.has_working_disk(*store) && up.accepts_writes(*store, false))
@@ -442,58 +447,55 @@ impl BucketSettingsManager {
 
     /// Starts a task that fetches the table of any peer advertising a different hash. `gossip` returns the gossip
     /// snapshot, and `news` signals changes to it.
-    pub fn start_sync(
-        &self,
-        gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static,
-        mut news: watch::Receiver<u64>,
-    ) {
-        let this = self.clone();
-        self.inner.env.tasks.spawn(async move {
-            let mut layouts = this.inner.manager.changes();
-            let mut own = this.inner.changes.subscribe();
-            // The peer's and the local hash after the last fetch. Refetching is useless until one changes.
-            let mut settled: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
-            loop {
-                layouts.mark_unchanged();
-                own.mark_unchanged();
-                news.mark_unchanged();
-                if let Err(error) = this.merge_entries(Vec::new()).await {
-                    warn!(fault = %error, "failed to prune the settings of deleted buckets");
+    pub fn start_sync(&self, gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static, news: watch::Receiver<u64>) {
+        self.inner.env.tasks.spawn(self.clone().run_sync(gossip, news));
+    }
+
+    async fn run_sync(self, gossip: impl Fn() -> Arc<GossipSnapshot>, mut news: watch::Receiver<u64>) {
+        let Inner { env, peers, manager, .. } = &*self.inner;
+        let mut layouts = manager.changes();
+        // The peer's and the local hash after the last fetch. Refetching is useless until one changes.
+        let mut settled: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
+        loop {
+            layouts.mark_unchanged();
+            news.mark_unchanged();
+            if let Err(error) = self.merge_entries(Vec::new()).await {
+                warn!(fault = %error, "failed to prune the settings of deleted buckets");
+            }
+
+            let mut has_failed = false;
+            let mut awaits_peer = false;
+            let mut liveness = peers.watch();
+            let snapshot = gossip();
+            settled.retain(|node, _| snapshot.nodes.contains_key(node));
+            for (node, entry) in &snapshot.nodes {
+                let (Some(theirs), Some(store)) = (entry.said.buckets.clone(), entry.said.store) else { continue };
+                let pair = (theirs, self.hash());
+                if pair.0 == pair.1 || settled.get(node) == Some(&pair) {
+                    continue;
                 }
-                let mut again = false;
-                let mut awaits_peer = false;
-                let mut peers = this.inner.peers.watch();
-                let snapshot = gossip();
-                settled.retain(|node, _| snapshot.nodes.contains_key(node));
-                for (node, entry) in &snapshot.nodes {
-                    let (Some(theirs), Some(store)) = (entry.said.buckets.clone(), entry.said.store) else { continue };
-                    let ours = this.hash();
-                    let pair = (theirs, ours);
-                    if pair.0 == pair.1 || settled.get(node) == Some(&pair) {
-                        continue;
-                    }
-                    if !this.inner.peers.up().is_up(store) {
-                        awaits_peer = true;
-                        continue;
-                    }
-                    match this.exchange_with(store, &[]).await {
-                        Ok(_) => drop(settled.insert(*node, (pair.0, this.hash()))),
-                        Err(reason) => {
-                            debug!(%store, why = reason.to_string(), "failed to fetch bucket settings; retrying");
-                            again = true;
-                        }
-                    }
+                if !peers.up().is_up(store) {
+                    awaits_peer = true;
+                    continue;
                 }
-                let clock = &this.inner.env.clock;
-                tokio::select! {
-                    biased;
-                    changed = news.changed() => if changed.is_err() { return },
-                    _ = layouts.changed() => {}
-                    _ = peers.changed(), if awaits_peer => {}
-                    () = clock.sleep(RETRY_DELAY), if again => {}
+
+                match self.exchange_with(store, &[]).await {
+                    Ok(_) => drop(settled.insert(*node, (pair.0, self.hash()))),
+                    Err(reason) => {
+                        debug!(%store, why = reason.to_string(), "failed to fetch bucket settings; retrying");
+                        has_failed = true;
+                    }
                 }
             }
-        });
+
+            tokio::select! {
+                            biased;
+                            changed = news.changed() => if changed.is_err() { return },
+                            _ = layouts.changed() => {}
+                            _ = liveness.changed(), if awaits_peer => {}
+                            () = env.clock.sleep(RETRY_DELAY), if has_failed => {}
+            }
+        }
     }
 }
 

@@ -1,10 +1,8 @@
 //! On-disk checkpoints of partition transfers for incomplete layouts.
 
-use std::ops::Bound::{Excluded, Included};
-
 use bytes::Bytes;
 
-use crate::platform::storage::{Keyspace, Storage, StorageError, meta_keys};
+use crate::platform::storage::{Storage, StorageError, meta_keys};
 use crate::protocol::types::{PartitionId, StoreId};
 
 /// Stored record of a finished or partial transfer from one source, for one layout version.
@@ -28,17 +26,12 @@ pub fn resume_key(partition: PartitionId, source: StoreId) -> Bytes {
 
 /// Loads the checkpoints under `prefix`. Undecodable ones are skipped, so their transfers are repeated.
 pub(super) fn load_checkpoints(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<Checkpoint>, StorageError> {
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
     let point = |key: Bytes, value: &Bytes| {
         let (partition, source) = key.get(prefix.len()..)?.split_at_checked(4)?;
         let partition = PartitionId(u32::from_be_bytes(partition.try_into().ok()?));
         let layout = u64::from_be_bytes(value.get(..8)?.try_into().ok()?);
         Some(Checkpoint { partition, source: StoreId::from_slice(source)?, layout, key: key.clone() })
     };
-    let entries = storage.scan(Keyspace::Meta, Included(prefix), Excluded(&end));
-    let points = entries.map(|entry| entry.map(|(key, value)| point(key, &value)));
+    let points = meta_keys::scan(storage, prefix).map(|entry| entry.map(|(key, value)| point(key, &value)));
     points.filter_map(Result::transpose).collect()
 }

@@ -64,6 +64,7 @@ impl ConfirmationState {
                 ..Record::default()
             },
         };
+
         let own = Confirmations {
             confirmed: record.confirmed.into_iter().collect(),
             declined: record.declined.into_iter().collect(),
@@ -104,6 +105,7 @@ impl ConfirmationState {
             next.own.confirmed.extend(decided.confirmed);
             next.own.declined.extend(decided.declined);
         }
+
         next.releases = releases.retain_members(snapshot.newest());
         if next == *self {
             return None;
@@ -128,13 +130,14 @@ fn optional_members(
     if snapshot.chain.live().len() == 1 || !has_majority() {
         return BTreeSet::new();
     }
+
     let may_pass_over = |store| match releases.of(newest, store) {
         Some(release) => release >= Release::CONFIRMATIONS,
         // A joiner can fail before it has gossiped anything.
         None => !newest.is_owner(store) && !can_report(store),
     };
     // An older release switches its reads only once every member is synced, and the others would refuse them.
-    let members = newest.members().iter().map(|member| member.store);
+    let members = snapshot.member_stores();
     if !members.clone().all(may_pass_over) {
         return BTreeSet::new();
     }
@@ -150,17 +153,15 @@ impl LayoutManager {
         if progress.newest_since.0 != snapshot.newest().version() {
             progress.newest_since = (snapshot.newest().version(), now);
         }
+
         let up = inner.peers.up();
         let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
         let optional = optional_members(snapshot, self.releases(), now.since(progress.newest_since.1), can_report);
         if optional == snapshot.trackers.optional {
             return false;
         }
-        self.update_snapshot(|snapshot| {
-            let mut trackers = (*snapshot.trackers).clone();
-            set_optional_members(&mut trackers, optional);
-            (None, Some(trackers), None)
-        });
+
+        self.update_trackers(|trackers, _| set_optional_members(trackers, optional));
         true
     }
 
@@ -176,6 +177,7 @@ impl LayoutManager {
         if inner.replica.health().is_read_only() || !was_rolled_back && !self.may_vote()? {
             return Ok(false);
         }
+
         let Some(next) = progress.confirmations.next(snapshot, self.releases(), was_rolled_back) else {
             return Ok(false);
         };

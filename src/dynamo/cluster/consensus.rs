@@ -17,7 +17,7 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::acceptor_recovery::record_entry;
+use super::acceptor_recovery::{record_entry, successor_decision_id};
 use super::layout_manager::LayoutManager;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::BoxFuture;
@@ -88,12 +88,11 @@ impl LayoutManager {
         let mut progress = inner.progress.lock().await;
         let Some(snapshot) = self.snapshot() else { return Ok(Reply::OtherDecision) };
         let decision = request.decision();
-        let is_requested = |layout: &&Layout| layout.hash().0 == decision.0;
-        let Some(parent) = snapshot.chain.layouts().iter().find(is_requested) else { return Ok(Reply::OtherDecision) };
-        if let Some(next) = snapshot.chain.get(parent.version() + 1) {
-            let value = Value::new(next.encode());
-            return Ok(Reply::Decided(Decided { decision, value, attestations: Default::default() }));
+        if let Some(reply) = reply_if_closed(&snapshot.chain, decision) {
+            return Ok(reply);
         }
+        let parent = snapshot.newest();
+
         if !self.may_vote()? {
             return Ok(Reply::OtherDecision);
         }
@@ -109,6 +108,7 @@ impl LayoutManager {
                 return Ok(Reply::OtherDecision);
             }
         }
+
         let attested = self.attested_sync_ack(&progress, parent)?;
         match acceptor.receive(request, || Bytes::copy_from_slice(&attested.to_be_bytes())) {
             AcceptorStep::Answer(_, reply) => Ok(reply),
@@ -137,51 +137,58 @@ impl LayoutManager {
         timeout: Duration,
     ) -> Result<ProposalOutcome, ProposeError> {
         let inner = &self.inner;
-        let snapshot = self.snapshot().filter(|snapshot| snapshot.is_member()).ok_or(ProposeError::NotServing)?;
+        let snapshot = self.member_snapshot().ok_or(ProposeError::NotServing)?;
         let complete = snapshot.view().is_complete();
         classify_successor(&snapshot.chain, complete, &next)?;
         if complete {
             check_buckets_keep_owners(snapshot.newest(), &next)?;
         }
+
         let parent = snapshot.newest().clone();
-        let decision = DecisionId(parent.hash().0);
+        let decision = successor_decision_id(&parent);
         let stores: Vec<StoreId> = snapshot.chain.voters().into_iter().map(|(_, store)| store).collect();
         let electorate = Electorate::new(stores.iter().copied()).ok_or(ProposeError::NotServing)?;
         let majority = electorate.majority();
         let node = inner.replica.identity().node();
         let value = Value::new(next.encode());
         info!(version = next.version(), hash = %next.hash(), "proposing the next layout");
+
         let begin = || {
             let proposal = inner.env.entropy.u64();
             let proposer = Proposer::new(decision, electorate.clone(), node, proposal, value.clone());
             (proposer, ProposalGuard::begin(self, decision))
         };
         let (mut proposer, mut guard) = begin();
+
         let began = inner.env.clock.now();
-        let deadline = began + timeout;
+        let deadline = inner.env.deadline(began + timeout);
         let call = |store: &StoreId, request: &Request| {
             let now = inner.env.clock.now();
-            let timeout = (now.since(began) / 2).min(deadline.since(now)).max(RPC_TIMEOUT);
+            let timeout = (now.since(began) / 2).min(deadline.at.since(now)).max(RPC_TIMEOUT);
             self.call_acceptor(*store, request.clone(), timeout)
         };
         let backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(1) };
         let mut attempt = 0;
         // The acceptors that had accepted nothing when the proposal began. If they are a majority, nothing was chosen.
         let mut undecided = BTreeSet::new();
-        let mut request: Option<Request> = proposer.request();
+        let mut request = proposer.request();
+
         let outcome = loop {
             if !guard.start_attempt(proposer.round()) {
                 (proposer, guard) = begin();
                 request = proposer.request();
                 continue;
             }
-            let mut pending: FuturesUnordered<BoxFuture<'static, (StoreId, Option<Reply>)>> = FuturesUnordered::new();
+
+            let mut pending = FuturesUnordered::new();
             if let Some(request) = &request {
                 pending.extend(stores.iter().map(|store| call(store, request)));
             }
             let mut over = None;
             while let Some((from, reply)) = pending.next().await {
-                undecided.extend(matches!(reply, Some(Reply::Promised { accepted: None, .. })).then_some(from));
+                if let Some(Reply::Promised { accepted: None, .. }) = reply {
+                    undecided.insert(from);
+                }
                 match reply.map_or(ProposerStep::Wait, |reply| proposer.on_reply(from, reply)) {
                     ProposerStep::Wait => {}
                     ProposerStep::Send(request) => {
@@ -194,27 +201,31 @@ impl LayoutManager {
                     }
                 }
             }
+
             if over.is_none()
-                && let Some(decided) = self.known_decision(&parent)
+                && let Some(decided) = self.snapshot().and_then(|snapshot| decision_after(&snapshot.chain, &parent))
                 && let ProposerStep::Over(outcome) = proposer.learn(decided)
             {
                 over = Some(outcome);
             }
-            if let Some(outcome) = over.take().filter(|_| guard.conclude()) {
+            if let Some(outcome) = over
+                && guard.conclude()
+            {
                 break outcome;
             }
-            let wait = backoff.delay(attempt, inner.env.entropy.u64());
-            attempt += 1;
-            if inner.env.clock.now() + wait >= deadline {
+
+            if !deadline.pause(inner.env.backoff(backoff, attempt)).await {
                 return Err(ProposeError::Unknown(majority, stores.len()));
             }
-            inner.env.clock.sleep(wait).await;
+            attempt += 1;
             request = proposer.retry();
         };
+
         let decided = outcome.decided();
         let layout = Layout::decode(decided.value.bytes()).map_err(|error| ProposeError::Untaken(error.to_string()))?;
         guard.persist(layout.clone()).await?;
         self.announce_new_layout();
+
         Ok(match outcome {
             Outcome::Won(decided) if twin == EarlierTwin::Wins || undecided.len() >= majority => {
                 let pledge = |(store, bytes): (StoreId, Bytes)| {
@@ -231,14 +242,6 @@ impl LayoutManager {
         self.inner.proposals.lock()
     }
 
-    /// Returns the decision on `parent`'s successor, if it is in the local layout history.
-    fn known_decision(&self, parent: &Layout) -> Option<Decided> {
-        let snapshot = self.snapshot()?;
-        let next = snapshot.chain.get(parent.version() + 1)?;
-        let decision = DecisionId(parent.hash().0);
-        Some(Decided { decision, value: Value::new(next.encode()), attestations: Default::default() })
-    }
-
     /// Appends a chosen layout to the local layout history.
     pub(super) async fn append(&self, layout: Layout) -> Result<(), ProposeError> {
         let Some(snapshot) = self.snapshot() else { return Err(ProposeError::NotServing) };
@@ -249,10 +252,10 @@ impl LayoutManager {
             // Already stored, or already superseded and dropped.
             return Ok(());
         }
-        let mut chain: Chain = (*snapshot.chain).clone();
-        let not_applied = |reason: String| ProposeError::Untaken(reason);
-        chain.push(layout).map_err(|error| not_applied(error.to_string()))?;
-        self.merge_chain(&chain).await.map(|_| ()).map_err(|reason| not_applied(reason.to_string()))
+
+        let mut chain = Chain::clone(&snapshot.chain);
+        chain.push(layout).map_err(|error| ProposeError::Untaken(error.to_string()))?;
+        self.merge_chain(&chain).await.map(drop).map_err(|error| ProposeError::Untaken(error.to_string()))
     }
 
     /// Notifies all members of the new layout version. Members that miss this learn it from heartbeats.
@@ -278,19 +281,43 @@ impl LayoutManager {
             if store == this.inner.me {
                 return (store, this.vote(&request).await.ok());
             }
-            let call = this.inner.peers.call(store, RequestBody::Decide(WirePaxosRequest::from(&request)), 0, timeout);
-            let reply = match call.await.map(|reply| reply.into_body()) {
-                Ok(Some(ReplyBody::Decided(wire))) => wire.reply(request.decision()).ok(),
-                _ => None,
-            };
-            (store, reply)
+            let body = RequestBody::Decide(WirePaxosRequest::from(&request));
+            (store, this.call_voter(store, body, request.decision(), timeout).await)
         })
+    }
+
+    /// Sends a Paxos message to another member, and returns its reply if it is valid.
+    pub(super) async fn call_voter(
+        &self,
+        store: StoreId,
+        body: RequestBody,
+        decision: DecisionId,
+        timeout: Duration,
+    ) -> Option<Reply> {
+        match self.inner.peers.call(store, body, 0, timeout).await.ok()?.into_body()? {
+            ReplyBody::Decided(wire) => wire.reply(decision).ok(),
+            _ => None,
+        }
     }
 
     /// Decodes and handles a peer's Paxos request.
     pub(super) async fn serve_decide(&self, decide: &WirePaxosRequest) -> Result<WireReply, ReplicaError> {
         let request = Request::try_from(decide).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
         Ok(WireReply::from(&self.vote(&request).await?))
+    }
+}
+
+/// Returns the decision on `parent`'s successor, if it is in the layout history.
+fn decision_after(chain: &Chain, parent: &Layout) -> Option<Decided> {
+    let value = Value::new(chain.get(parent.version() + 1)?.encode());
+    Some(Decided { decision: successor_decision_id(parent), value, attestations: Default::default() })
+}
+
+/// Returns the reply to any request about `decision`, unless it is the open one, on the newest layout's successor.
+pub(super) fn reply_if_closed(chain: &Chain, decision: DecisionId) -> Option<Reply> {
+    match chain.layouts().iter().find(|layout| successor_decision_id(layout) == decision) {
+        Some(parent) => decision_after(chain, parent).map(Reply::Decided),
+        None => Some(Reply::OtherDecision),
     }
 }
 

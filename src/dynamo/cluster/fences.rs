@@ -158,13 +158,12 @@ impl WriteFences<'_> {
 
     /// Waits until the bucket has no fence. The `deadline` is computed only if it has one.
     pub(crate) async fn wait(self, bucket: &Bucket, deadline: impl Fn() -> Mono) -> Result<(), Fenced> {
-        let clock = &self.0.inner.env.clock;
         let mut until = None;
         while self.is_fenced(bucket) {
-            if clock.now() + WAIT_INTERVAL >= *until.get_or_insert_with(&deadline) {
+            let until = *until.get_or_insert_with(&deadline);
+            if !self.0.inner.env.deadline(until).pause(WAIT_INTERVAL).await {
                 return Err(Fenced::Undecided);
             }
-            clock.sleep(WAIT_INTERVAL).await;
         }
         Ok(())
     }
@@ -185,6 +184,7 @@ impl WriteFences<'_> {
         let snapshot = self.0.borrow_snapshot();
         let newest = snapshot.as_ref().map(|snapshot| snapshot.newest());
         let Some(newest) = newest.filter(|newest| newest.version() != routed.version()) else { return Ok(()) };
+
         let settings = newest.settings(bucket);
         let before = routed.settings(bucket);
         if settings.hides(before) {
@@ -202,20 +202,22 @@ async fn end_fence(manager: LayoutManager, id: u64) {
     let inner = &manager.inner;
     let members = manager.newest().map_or(1, |layout| layout.members().len() as u64);
     let jitter = Duration::from_millis(inner.env.entropy.below(members * JITTER_PER_MEMBER_MS));
-    let overdue_at = inner.env.clock.now() + FENCE_TIMEOUT + jitter;
+    let overdue = inner.env.deadline_in(FENCE_TIMEOUT + jitter);
+
     loop {
         inner.env.clock.sleep(POLL_INTERVAL).await;
         let Some(snapshot) = manager.snapshot() else { continue };
         if inner.fences.fences.lock().get(&id).is_none_or(|fence| fence.layout != snapshot.newest().version()) {
             break;
         }
-        if inner.env.clock.now() >= overdue_at
+        if overdue.has_passed()
             && let Ok(unchanged) = repeat_newest(&snapshot.chain)
             && let Err(error) = manager.propose(unchanged, FENCE_TIMEOUT).await
         {
             debug!(why = %error, "cannot end the write fence of a failed bucket change; will retry");
         }
     }
+
     WriteFences(&manager).lift(id);
     // A fence that stays on disk ends again after the next start.
     let _ = inner.replica.delete_meta(vec![key_of(id)]).await;

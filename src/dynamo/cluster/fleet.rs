@@ -13,7 +13,6 @@ mod survey;
 mod wire;
 mod written_names;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,7 +33,7 @@ use crate::protocol::ring::fleet::rules::{RemovalInputs, URGENT_IF_SILENT, next_
 use crate::protocol::ring::fleet::{self, FleetState, History, RegionalCopy, Removal, RemovalKind};
 use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{ClusterId, Mono, Setting, StoreId};
+use crate::protocol::types::{ClusterId, Mono, Setting};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -146,6 +145,7 @@ impl Fleet {
             founded: OnceLock::new(),
             written_names: WrittenNames::default(),
         };
+
         let this = Self { inner: Arc::new(inner) };
         node.peers.register(this.clone(), |this, caller, query: QueryFleet| async move {
             this.answer(&caller.hello, &query)
@@ -164,9 +164,11 @@ impl Fleet {
     pub(crate) fn begin(&self) {
         let Inner { node, memory, must_mark_loss, majority_at, followed, .. } = &*self.inner;
         let Some(joined) = node.layout_manager.newest() else { return };
-        let served_in = memory.lock().served_in.filter(|_| !node.env.buggify.injects(Bug::ForgetLoss));
-        let is_carried = served_in.is_some_and(|earlier| joined.may_hide_writes_of(&earlier));
+        let served_in = memory.lock().served_in;
+        let is_carried = served_in.is_some_and(|earlier| joined.may_hide_writes_of(&earlier))
+            && !node.env.buggify.injects(Bug::ForgetLoss);
         must_mark_loss.store(is_carried, Ordering::Release);
+
         majority_at.store(node.env.clock.now().0, Ordering::Release);
         *followed.lock() = joined.fleet_history();
         if joined.version() == 1 && joined.member_by_store(node.replica.identity().store()).is_some() {
@@ -192,8 +194,7 @@ impl Fleet {
         self.follow_layout();
         let mut memory = self.inner.memory.lock().clone();
         if let Some(snapshot) = self.inner.node.layout_manager.snapshot() {
-            let others = snapshot.newest().members().iter().filter(|member| member.store != snapshot.me);
-            memory.contacts = others.map(|member| member.peer_address.clone()).collect();
+            memory.contacts = snapshot.other_members().map(|member| member.peer_address.clone()).collect();
         }
         FleetMemory { rejoins: memory.rejoins + 1, ..memory }
     }
@@ -214,6 +215,7 @@ impl Fleet {
         {
             return Err(StoresClosed::DataLost);
         }
+
         let isolated_for = self.time_without_majority();
         let is_fenced = isolated_for >= options.fence_after()
             || isolated_for >= URGENT_IF_SILENT / 2 && !is_needed.load(Ordering::Acquire)
@@ -241,15 +243,16 @@ impl Fleet {
     /// Reopens the stores if they are closed, and returns the layout in which they are open.
     pub(crate) async fn accept_loss(&self) -> Result<Layout, ProposeError> {
         let Inner { node, must_mark_loss, .. } = &*self.inner;
-        let deadline = node.env.clock.now() + PROPOSAL_TIMEOUT;
+        let deadline = node.env.deadline_in(PROPOSAL_TIMEOUT);
         loop {
             self.follow_layout();
             let snapshot = node.layout_manager.snapshot().ok_or(ProposeError::NotServing)?;
-            let left = deadline.since(node.env.clock.now());
+            let left = deadline.left();
             let is_marked = snapshot.newest().fleet().is_some_and(FleetState::is_lost);
             if !is_marked && !must_mark_loss.load(Ordering::Acquire) {
                 return Ok(snapshot.newest().clone());
             }
+
             if left.is_zero() {
                 let voters = snapshot.chain.voters().len();
                 return Err(ProposeError::Unknown(voters / 2 + 1, voters));
@@ -277,6 +280,7 @@ impl Fleet {
         };
         let Some((before, history)) = followed.zip(snapshot.newest().fleet_history()) else { return };
         *followed = Some(history);
+
         let has_new_loss = history.state.losses > before.state.losses;
         if has_new_loss {
             error!(
@@ -287,6 +291,7 @@ impl Fleet {
         if !history.state.is_lost() && (has_new_loss || before.state.is_lost()) {
             warn!("the loss was accepted; the stores are open, with the data that is left");
         }
+
         let is_all_closed = snapshot.newest().closes_all_stores();
         if is_all_closed || has_new_loss && !history.state.is_lost() {
             must_mark_loss.store(false, Ordering::Release);
@@ -295,6 +300,7 @@ impl Fleet {
         if !is_all_closed && !carries_loss {
             memory.lock().served_in = Some(history);
         }
+
         let metrics = &node.metrics.fleet;
         metrics.data_lost.set(i64::from(history.state.is_lost() || carries_loss));
         metrics.data_losses.inc_by(u64::from(history.state.losses).saturating_sub(metrics.data_losses.get()));
@@ -337,26 +343,19 @@ impl Fleet {
     fn due_removal(&self, snapshot: &LayoutSnapshot) -> Option<Removal> {
         let node = &self.inner.node;
         let reports = self.inner.survey.lock().reports_for_removal()?;
-        let up = node.peers.up();
-        let is_unsynced = |store: &StoreId| {
-            if *store == snapshot.me {
-                !node.replica.health().unsynced().is_empty()
-            } else {
-                up.get(*store).is_some_and(|peer| peer.flags().needs_recovery())
-            }
-        };
-        let members = snapshot.newest().members().iter().map(|member| member.store);
-        let unsynced: BTreeSet<StoreId> = members.filter(is_unsynced).collect();
+        let unsynced = node.layout_manager.members_needing_recovery(snapshot);
         let seen = RemovalInputs {
             reports: &reports,
             remove_after: self.inner.options.remove_after,
             unsynced: &unsynced,
             is_urgent: self.has_stopping_member(),
         };
+
         let mut removal = next_removal(snapshot.view(), &seen)?;
         if removal.kind == RemovalKind::Lossy && node.env.buggify.injects(Bug::RemoveDespiteRisk) {
             removal.kind = RemovalKind::Safe;
         }
+
         let newest = snapshot.newest();
         let mut survivors = newest.members().iter().filter(|member| !removal.stores.contains(&member.store));
         if survivors.any(|member| node.layout_manager.releases().of(newest, member.store) < Some(Release::LOSS_SCOPES))
@@ -371,6 +370,7 @@ impl Fleet {
         let next = removal.layout(snapshot.view()).map_err(|error| ProposeError::Untaken(error.to_string()))?;
         let version = next.version();
         let members: Vec<String> = removal.stores.iter().map(|store| snapshot.chain.name(*store)).collect();
+
         if removal.kind == RemovalKind::Forced {
             warn!(version, ?members, "forcing a layout without consensus, because most voters are gone");
             return manager.append(next).await;

@@ -23,7 +23,7 @@ use tracing::{debug, error, warn};
 use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
 use super::{BucketSettingsManager, LayoutManager, confirmations};
 use crate::dynamo::peers::{Peers, Service};
-use crate::dynamo::replica::{Replica, ReplicaError, StrandedKeys, WriteBlockReason};
+use crate::dynamo::replica::{Replica, StrandedKeys, WriteBlockReason};
 use crate::platform::env::join::join_all;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
@@ -47,8 +47,6 @@ const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of one gossip request.
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
-/// Delay before retrying rollback handling while the storage threads are overloaded.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time for which a fleet gossips about a former member. Each deploy leaves one for every instance.
 const FLEET_FORGET_AFTER: Duration = Duration::from_secs(60);
 
@@ -171,59 +169,48 @@ impl Gossiper {
         metrics: Arc<Metrics>,
         seeds: Vec<String>,
     ) -> Self {
-        let view = Mutex::default();
-        let heard = ArcSwap::default();
-        let changes = watch::channel(0).0;
-        let started_at = env.clock.wall();
-        let env = env.clone();
-        let raising = AtomicBool::new(false);
-        Self {
-            inner: Arc::new(Inner {
-                env,
-                replica,
-                peers,
-                manager,
-                buckets,
-                metrics,
-                seeds: ArcSwap::from_pointee(seeds),
-                foreign_seeds: Mutex::default(),
-                started_at,
-                admin_address: OnceLock::new(),
-                view,
-                snapshot: heard,
-                changes,
-                handling_rollback: raising,
-            }),
-        }
+        let inner = Inner {
+            env: env.clone(),
+            replica,
+            peers,
+            manager,
+            buckets,
+            metrics,
+            seeds: ArcSwap::from_pointee(seeds),
+            foreign_seeds: Mutex::default(),
+            started_at: env.clock.wall(),
+            admin_address: OnceLock::new(),
+            view: Mutex::default(),
+            snapshot: ArcSwap::default(),
+            changes: watch::channel(0).0,
+            handling_rollback: AtomicBool::new(false),
+        };
+        Self { inner: Arc::new(inner) }
     }
 
     /// Starts gossip. Call once this node is a member and has passed the startup identity check.
     pub fn begin(&self) {
-        let this = self.clone();
         let identity = self.inner.replica.identity();
         let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
         let mut view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
-        if self.inner.manager.newest().is_some_and(|layout| layout.fleet().is_some()) {
+        if self.inner.manager.is_fleet() {
             view.set_forget_after(FLEET_FORGET_AFTER);
         }
         *self.inner.view.lock() = Some(view);
-        let mut layouts = self.inner.manager.changes();
-        self.inner.env.tasks.spawn(async move {
-            loop {
-                this.round().await;
-                // A change in layout state triggers the next round early.
-                let micros = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
-                let jitter = Duration::from_micros(this.inner.env.entropy.below(micros));
-                let clock = &this.inner.env.clock;
-                clock.sleep(MIN_GOSSIP_INTERVAL).await;
-                tokio::select! {
-                    biased;
-                    _ = layouts.changed() => {}
-                    () = clock.sleep(GOSSIP_INTERVAL / 2 - MIN_GOSSIP_INTERVAL + jitter) => {}
-                }
-                layouts.mark_unchanged();
-            }
-        });
+        self.inner.env.tasks.spawn(self.clone().run(self.inner.manager.changes()));
+    }
+
+    async fn run(self, mut layouts: watch::Receiver<u64>) {
+        let env = &self.inner.env;
+        loop {
+            self.round().await;
+
+            // A change in layout state triggers the next round early.
+            let jitter = Duration::from_micros(env.entropy.below(GOSSIP_INTERVAL.as_micros() as u64));
+            env.clock.sleep(MIN_GOSSIP_INTERVAL).await;
+            let _ = env.timeout(GOSSIP_INTERVAL / 2 - MIN_GOSSIP_INTERVAL + jitter, layouts.changed()).await;
+            layouts.mark_unchanged();
+        }
     }
 
     /// Returns the current snapshot of all nodes' metadata.
@@ -294,19 +281,25 @@ impl Gossiper {
         });
         let now = self.inner.env.clock.now();
         let pages = manager.transfer_activity().own(now).map(|pages| pages.to_string()).unwrap_or_default();
+
         let attribute = |name, value: Option<String>| Name::new(name).ok().zip(value.map(Into::into));
         let mut values = self.local_metadata().values();
         values.extend(attribute(CONFIRMATIONS, own.as_ref().map(confirmations::to_text)));
         values.extend(attribute(COPIED_PAGES, Some(pages)));
+
         let stranded = StrandedKeys(&self.inner.replica).buckets();
         if !stranded.is_empty() || self.attribute(self.inner.replica.identity().node(), STRANDED).is_some() {
             let names: Vec<&str> = stranded.iter().take(MAX_STRANDED_BUCKETS).map(Bucket::as_str).collect();
             values.extend(attribute(STRANDED, Some(names.join("/"))));
         }
+
         let space = self.inner.replica.health().disk_space();
-        let memory = || format!("{} {}", space.is_under_pressure(), space.pressure().forgotten_until().0);
-        values.extend(attribute(MEMORY, space.is_memory().then(memory)));
+        if space.is_memory() {
+            let report = format!("{} {}", space.is_under_pressure(), space.pressure().forgotten_until().0);
+            values.extend(attribute(MEMORY, Some(report)));
+        }
         values.extend(attribute(ADMIN_ADDRESS, self.inner.admin_address.get().cloned()));
+
         let generation = self.inner.replica.identity().generation();
         let _started = self.with_view(|view| {
             // A peer's rollback check may have raised the generation. It is already flushed.
@@ -356,8 +349,8 @@ impl Gossiper {
         self.advertise_metadata();
         let layouts = snapshot.chain.live();
         let members: BTreeSet<NodeId> = layouts.iter().flat_map(Layout::members).map(|member| member.node).collect();
-        let ended = snapshot.chain.removed_stores();
         let _forgotten = self.with_view(|view| view.expire_non_members(members, env.clock.now()));
+
         let gossip = self.snapshot();
         let is_unheard = |member: &Member| {
             gossip.nodes.contains_key(&member.node) && snapshot.view().confirmations_of(member.store).is_none()
@@ -370,10 +363,11 @@ impl Gossiper {
                 |member: &Member| Some((member.store, self.attribute(member.node, COPIED_PAGES)?.parse().ok()?));
             manager.transfer_activity().set_reported(snapshot.newest().members().iter().filter_map(pages).collect());
         }
+
         let me = peers.hello();
         let up = peers.up();
         let others = layouts.iter().flat_map(Layout::members);
-        let others = others.filter(|member| member.store != me.store && !ended.contains(&member.store));
+        let others = others.filter(|member| member.store != me.store && !snapshot.is_removed(member.store));
         let stores: BTreeMap<String, StoreId> =
             others.map(|other| (peers.address_of(other), other.store)).collect_map();
         let (live, dead): (Vec<&str>, Vec<&str>) =
@@ -382,27 +376,27 @@ impl Gossiper {
         let seeds: Vec<&str> = seeds.iter().map(String::as_str).filter(|seed| *seed != me.peer_address).collect();
         let random_below = |max| usize::try_from(env.entropy.below(max as u64)).unwrap_or(0);
         let chosen = choose(&live, &dead, &seeds, FANOUT, random_below);
+
         metrics.gossip.rounds.inc();
-        let exchanges = chosen.into_iter().map(|address| {
-            let expect = stores.get(address).copied();
-            let is_seed = seeds.contains(&address);
-            async move {
-                let result = self.exchange(address, expect).await;
-                if is_seed {
-                    self.record_seed(address, &result);
-                }
-                if let Err(error) = result {
-                    self.inner.metrics.gossip.failures.inc();
-                    debug!(address, failed = %error, "gossip exchange failed");
-                    if matches!(error, ExchangeError::Call(error) if error.reached_self()) {
-                        self.inner
-                            .seeds
-                            .rcu(|seeds| seeds.iter().filter(|seed| *seed != address).cloned().collect::<Vec<_>>());
-                    }
-                }
-            }
-        });
+        let exchanges = chosen
+            .into_iter()
+            .map(|address| self.gossip_with(address, stores.get(address).copied(), seeds.contains(&address)));
         join_all(exchanges).await;
+    }
+
+    /// Runs one exchange, and records what its result shows about the address.
+    async fn gossip_with(&self, address: &str, expect: Option<StoreId>, is_seed: bool) {
+        let result = self.exchange(address, expect).await;
+        if is_seed {
+            self.record_seed(address, &result);
+        }
+
+        let Err(error) = result else { return };
+        self.inner.metrics.gossip.failures.inc();
+        debug!(address, failed = %error, "gossip exchange failed");
+        if matches!(error, ExchangeError::Call(error) if error.reached_self()) {
+            self.inner.seeds.rcu(|seeds| seeds.iter().filter(|seed| *seed != address).cloned().collect::<Vec<_>>());
+        }
     }
 
     fn record_seed(&self, seed: &str, result: &Result<(), ExchangeError>) {
@@ -426,12 +420,14 @@ impl Gossiper {
             GossipReplyBody::Digest(digest) => Digest::try_from(&digest)?,
             GossipReplyBody::Delta(_) => return Err(BadGossip::Nothing.into()),
         };
+
         let random = env.entropy.u64();
         let now = env.clock.now();
         let Some((push, events)) = self.with_view(|view| view.answer_digest(&digest, random, now)) else {
             return Ok(());
         };
         self.handle_events(events);
+
         let GossipReplyBody::Delta(delta) = self.send_request(address, expect, (&push).into()).await? else {
             return Err(BadGossip::Nothing.into());
         };
@@ -465,7 +461,7 @@ impl Gossiper {
 
     /// Handles one gossip message. Returns `None` before gossip starts.
     fn handle_message(&self, gossip: &Gossip) -> Result<Option<GossipReply>, BadGossip> {
-        let Inner { env, .. } = &*self.inner;
+        let env = &self.inner.env;
         let random = env.entropy.u64();
         let now = env.clock.now();
         match &gossip.ask {
@@ -529,6 +525,7 @@ impl Gossiper {
             }
             trackers.push((store, tracker));
         }
+
         self.inner.manager.merge_confirmations(&decisions);
         if !trackers.is_empty() {
             let manager = self.inner.manager.clone();
@@ -548,24 +545,22 @@ impl Gossiper {
         if self.inner.replica.health().is_read_only() || self.inner.handling_rollback.swap(true, Ordering::AcqRel) {
             return;
         }
+
         self.inner.replica.identity().block_writes(WriteBlockReason::WentBack);
         let this = self.clone();
         self.inner.env.tasks.spawn(async move {
-            let identity = this.inner.replica.identity();
-            loop {
-                if identity.generation() >= raise_to {
-                    identity.unblock_writes(WriteBlockReason::WentBack);
-                    break;
+            let Inner { replica, peers, .. } = &*this.inner;
+            let recover = || async {
+                if replica.identity().generation() < raise_to {
+                    return peers.handle_rollback(observed.generation, 0).await;
                 }
-                match this.inner.peers.handle_rollback(observed.generation, 0).await {
-                    Ok(()) => break,
-                    Err(ReplicaError::Overloaded) => this.inner.env.clock.sleep(RETRY_DELAY).await,
-                    Err(error) => {
-                        error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
-                        break;
-                    }
-                }
+                replica.identity().unblock_writes(WriteBlockReason::WentBack);
+                Ok(())
+            };
+            if let Err(error) = replica.retry_if_overloaded(recover).await {
+                error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
             }
+
             this.advertise_metadata();
             this.inner.handling_rollback.store(false, Ordering::Release);
         });
@@ -583,11 +578,13 @@ impl Service for Gossiper {
                 }
                 _ => return Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
             };
+
             let metrics = &this.inner.metrics.gossip;
             metrics.bytes_received.inc_by(gossip.encoded_len() as u64);
             if from.cluster != this.inner.peers.hello().cluster {
                 return Reply::refused(RefusalCode::NotOwner, "gossip is only accepted from nodes of the same cluster");
             }
+
             match this.handle_message(&gossip) {
                 Ok(Some(gossiped)) => {
                     metrics.bytes_sent.inc_by(gossiped.encoded_len() as u64);

@@ -43,9 +43,12 @@ pub(crate) struct MissingMajority {
 
 impl MissingMajority {
     pub(crate) fn find(snapshot: &LayoutSnapshot, up: &UpSet) -> Option<Self> {
-        let members = snapshot.newest().members().iter();
-        let down = members.filter(|member| member.store != snapshot.me && !up.is_up(member.store));
-        (!snapshot.reaches_majority(up)).then(|| Self {
+        if snapshot.reaches_majority(up) {
+            return None;
+        }
+
+        let down = snapshot.other_members().filter(|member| !up.is_up(member.store));
+        Some(Self {
             unreachable: down.map(|member| member.name.clone()).collect(),
             is_voter: snapshot.is_voter(),
             is_fleet: snapshot.newest().fleet().is_some(),

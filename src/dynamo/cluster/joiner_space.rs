@@ -36,19 +36,22 @@ pub(super) async fn check(
     if layout.fleet().is_some() {
         return None;
     }
+
     let free = peers.send_to_address(&joiner.peer_address, &QueryFreeSpace {}, TIMEOUT).await.ok()?.bytes?;
     let advice = "free some space, raise an in-memory store's node.memory, or lower node.disk_reserve";
     if free == 0 {
         return Some(format!("its disk is full or has failed; {advice}"));
     }
+
     let needed = partition_bytes(replica, layout)?.saturating_mul(share(layout, joiner, weight));
-    (free < needed).then(|| {
-        format!(
-            "its share of the data is about {} MiB, but its disk has room for {} MiB; {advice} or node.weight",
-            needed.div_ceil(1 << 20),
-            free >> 20
-        )
-    })
+    if free >= needed {
+        return None;
+    }
+    Some(format!(
+        "its share of the data is about {} MiB, but its disk has room for {} MiB; {advice} or node.weight",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    ))
 }
 
 /// Estimates the size of one replica of a partition from those that this node stores.

@@ -57,6 +57,12 @@ impl std::fmt::Debug for Joiners {
     }
 }
 
+/// Returns the entry that a node gets in a layout.
+pub(super) fn member_entry(hello: &Hello, weight: u32) -> Member {
+    let Hello { node, store, name, region, zone, peer_address, client_address, .. } = hello.clone();
+    Member { node, store, name, region, zone, weight, peer_address, client_address }
+}
+
 impl Joiners {
     pub(super) fn new(env: &Env) -> Self {
         Self { clock: Arc::clone(&env.clock), entries: Arc::default(), is_suspended: Arc::default() }
@@ -77,16 +83,8 @@ impl Joiners {
         if weight == 0 || applicants.len() >= MAX_JOINERS && !applicants.contains_key(&from.store) {
             return false;
         }
-        let member = Member {
-            node: from.node,
-            store: from.store,
-            name: from.name.clone(),
-            region: from.region.clone(),
-            zone: from.zone.clone(),
-            weight,
-            peer_address: from.peer_address.clone(),
-            client_address: from.client_address.clone(),
-        };
+
+        let member = member_entry(from, weight);
         let before = applicants.remove(&from.store).filter(|before| before.member == member);
         let mut check = before.map(|before| before.check).unwrap_or_default();
         let is_due = !check.running && check.passed_at.is_none_or(|at| now.since(at) >= RECHECK_AFTER);

@@ -36,7 +36,6 @@ use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireT
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::paxos::Proposals;
 use crate::protocol::ring::fleet::is_foreign_removal;
-use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
 use crate::protocol::ring::{Chain, ChainError, Layout, Release, Tracker, Trackers};
@@ -190,6 +189,7 @@ impl LayoutManager {
         let mut progress = inner.progress.lock().await;
         let storage = inner.replica.storage();
         let bad = |what: &str| ReplicaError::Malformed(format!("the stored {what} cannot be read"));
+
         let own = match storage.get(Keyspace::Meta, meta_keys::TRACKER)? {
             Some(bytes) => Tracker::decode(&bytes).map_err(|_| bad("tracker"))?,
             // Layout 1 has no predecessor to sync from, so it is complete immediately.
@@ -204,16 +204,19 @@ impl LayoutManager {
             Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| bad("sync_ack fence"))?),
             None => 0,
         };
+
         let mut merged = FinishedTransfers::default();
-        for point in load_checkpoints(&**inner.replica.storage(), meta_keys::FINISHED_TRANSFERS)? {
+        for point in load_checkpoints(&**storage, meta_keys::FINISHED_TRANSFERS)? {
             merged.record(point.partition, point.source, point.layout);
         }
+
         let mut trackers = Trackers::default();
         trackers.set_own(inner.me, &own);
         let confirmations = ConfirmationState::load(&**storage, &chain, &own)?;
         confirmations.own.merge_into(&mut trackers, inner.me, chain.live_from());
         inner.releases.record(confirmations.releases.clone());
         inner.releases.record([(inner.me, Release::current())]);
+
         let newest_since = (chain.newest().version(), inner.env.clock.now());
         *progress =
             LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged, confirmations, newest_since };
@@ -236,6 +239,11 @@ impl LayoutManager {
         self.inner.snapshot.load_full()
     }
 
+    /// Returns the current layout snapshot, if this node is a member of its newest layout.
+    pub(crate) fn member_snapshot(&self) -> Option<Arc<LayoutSnapshot>> {
+        self.snapshot().filter(|snapshot| snapshot.is_member())
+    }
+
     /// Borrows the layout snapshot without cloning its `Arc`. Hold the guard only briefly.
     pub fn borrow_snapshot(&self) -> arc_swap::Guard<Option<Arc<LayoutSnapshot>>> {
         self.inner.snapshot.load()
@@ -251,6 +259,28 @@ impl LayoutManager {
     #[must_use]
     pub fn newest(&self) -> Option<Layout> {
         self.borrow_snapshot().as_ref().map(|snapshot| snapshot.newest().clone())
+    }
+
+    /// Returns the newest layout's version, or 0 before this node has joined a cluster.
+    pub(crate) fn newest_version(&self) -> u64 {
+        self.newest().map_or(0, |layout| layout.version())
+    }
+
+    pub(super) fn is_fleet(&self) -> bool {
+        self.newest().is_some_and(|layout| layout.fleet().is_some())
+    }
+
+    /// Returns the members that report partitions needing recovery.
+    pub(super) fn members_needing_recovery(&self, snapshot: &LayoutSnapshot) -> BTreeSet<StoreId> {
+        let up = self.inner.peers.up();
+        let needs_recovery = |store: &StoreId| {
+            if *store == snapshot.me {
+                !self.inner.replica.health().unsynced().is_empty()
+            } else {
+                up.get(*store).is_some_and(|peer| peer.flags().needs_recovery())
+            }
+        };
+        snapshot.member_stores().filter(needs_recovery).collect()
     }
 
     /// Returns the register of this node's running operations.
@@ -310,6 +340,7 @@ impl LayoutManager {
         next.guest_region = inner.guest_region.get().cloned();
         let next = Arc::new(next);
         let head = next.newest().version();
+
         let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));
         if !same {
             inner.replica.isolated_writes().follow_layout(next.newest());
@@ -319,6 +350,7 @@ impl LayoutManager {
                 observer(&next);
             }
         }
+
         inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
         inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));
         // The history is flushed. Update the replica first, so that users of the snapshot read under its epoch.
@@ -332,6 +364,7 @@ impl LayoutManager {
         if !inner.env.buggify.injects(Bug::ExpireLwwAlone) {
             inner.replica.expiry_holds().follow_layout(next.newest());
         }
+
         inner.snapshot.store(Some(next));
         // Must follow the snapshot: a write registered under the new version has to see that layout.
         inner.in_flight.on_layout_published(head);
@@ -355,6 +388,15 @@ impl LayoutManager {
         });
     }
 
+    /// Publishes a snapshot whose trackers `change` has edited. It also gets the current layout history.
+    pub(super) fn update_trackers(&self, change: impl FnOnce(&mut Trackers, &Chain)) {
+        self.update_snapshot(|snapshot| {
+            let mut trackers = Trackers::clone(&snapshot.trackers);
+            change(&mut trackers, &snapshot.chain);
+            (None, Some(trackers), None)
+        });
+    }
+
     /// Merges `tracker` into this node's tracker, then flushes and publishes it. Returns whether it advanced.
     async fn advance_tracker(&self, progress: &mut LocalProgress, tracker: &Tracker) -> Result<bool, ReplicaError> {
         let Some(raised) = progress.own.raise(tracker).cloned() else { return Ok(false) };
@@ -365,56 +407,47 @@ impl LayoutManager {
             return Err(error);
         }
         progress.own.flushed();
+
         info!(ack = raised.ack, synced = ?raised.synced, sync_ack = raised.sync_ack, "layout progress advanced");
-        let me = self.inner.me;
-        let advertised = progress.own.durable().clone();
-        self.update_snapshot(|snapshot| {
-            let mut trackers = (*snapshot.trackers).clone();
-            trackers.set_own(me, &advertised);
-            (None, Some(trackers), None)
-        });
+        self.update_trackers(|trackers, _| trackers.set_own(self.inner.me, progress.own.durable()));
         Ok(true)
     }
 
     /// Starts the tasks that advance layout changes, fetch newer layouts and recover the Paxos acceptor.
     pub fn drive(&self) {
-        let this = self.clone();
-        let manager = self.clone();
-        self.inner.env.tasks.spawn(self.clone().run_acceptor_recovery());
+        let tasks = &self.inner.env.tasks;
+        tasks.spawn(self.clone().run_acceptor_recovery());
+        tasks.spawn(self.clone().run_layout_changes());
+        tasks.spawn(self.clone().fetch_newer_layouts());
+    }
+
+    async fn run_layout_changes(self) {
+        let mut changes = self.changes();
+        loop {
+            changes.mark_unchanged();
+            if let Err(error) = self.advance_layout_change().await {
+                error!(fault = %error, "failed to store this node's layout state");
+            }
+            let _ = self.inner.env.timeout(POLL_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    async fn fetch_newer_layouts(self) {
         let mut ahead = self.inner.peers.ahead();
-        self.inner.env.tasks.spawn(async move {
-            let mut changes = this.changes();
-            loop {
-                changes.mark_unchanged();
-                if let Err(error) = this.advance_layout_change().await {
-                    error!(fault = %error, "failed to store this node's layout state");
-                }
-                tokio::select! {
-                    biased;
-                    changed = changes.changed() => if changed.is_err() { return },
-                    () = this.inner.env.clock.sleep(POLL_INTERVAL) => {}
-                }
-            }
-        });
-        self.inner.env.tasks.spawn(async move {
-            loop {
-                let known = *ahead.borrow_and_update();
-                if let Some(other) = known.filter(|other| manager.newest().is_some_and(|l| l.version() < other.head))
-                    && let Err(reason) = manager.catch_up(other.store, other.head).await
-                {
-                    warn!(store = %other.store, head = other.head, why = %reason, "failed to fetch a newer layout; retrying");
-                    if manager.newest().is_some_and(|layout| layout.fleet().is_some()) {
-                        // The peer may be on another branch, whose versions this node will never reach.
-                        manager.inner.peers.forget_newer_layout();
-                    }
-                }
-                tokio::select! {
-                    biased;
-                    changed = ahead.changed() => if changed.is_err() { return },
-                    () = manager.inner.env.clock.sleep(POLL_INTERVAL) => {}
+        loop {
+            let reported = *ahead.borrow_and_update();
+            if let Some(other) = reported
+                && self.newest().is_some_and(|newest| newest.version() < other.head)
+                && let Err(reason) = self.catch_up(other.store, other.head).await
+            {
+                warn!(store = %other.store, head = other.head, why = %reason, "failed to fetch a newer layout; retrying");
+                if self.is_fleet() {
+                    // The peer may be on another branch, whose versions this node will never reach.
+                    self.inner.peers.forget_newer_layout();
                 }
             }
-        });
+            let _ = self.inner.env.timeout(POLL_INTERVAL, ahead.changed()).await;
+        }
     }
 
     /// Takes every step now allowed: ack a layout, report it synced, confirm it, `sync_ack` it, or drop older layouts.
@@ -426,6 +459,7 @@ impl LayoutManager {
             if self.update_optional_members(&mut progress, &snapshot) {
                 continue;
             }
+
             let view = snapshot.view();
             if let Some(version) = view.may_drop_before() {
                 let mut chain = (*snapshot.chain).clone();
@@ -435,6 +469,7 @@ impl LayoutManager {
                 progress.own.forget_before(version);
                 continue;
             }
+
             if !snapshot.is_member() {
                 return Ok(());
             }
@@ -451,6 +486,7 @@ impl LayoutManager {
                 inner.replica.flush().await?;
                 by.synced.extend(&claims);
             }
+
             if let Some(version) = view.may_sync_ack(self.min_sync_ack_version(&progress, snapshot.newest())?)
                 && !self.would_leave_with_writes(&snapshot)
                 // Withholding `sync_ack` keeps the older layout live while its owners are copied for a snapshot.
@@ -458,6 +494,7 @@ impl LayoutManager {
             {
                 by.sync_ack = version;
             }
+
             if !self.advance_tracker(&mut progress, &by).await?
                 && !self.advance_confirmations(&mut progress, &snapshot).await?
             {
@@ -486,13 +523,15 @@ impl LayoutManager {
     /// that history is outdated.
     async fn adopt_chain(&self, snapshot: &LayoutSnapshot, chain: Chain) -> Result<(), ReplicaError> {
         let inner = &self.inner;
-        let before = snapshot.newest().version();
+        let version = chain.newest().version();
+        let is_newer = version > snapshot.newest().version();
         let member = chain.newest().member_by_store(inner.me).is_some();
         if member && has_missed_transfers(snapshot, &chain) {
             error!("data directory rollback detected: this node lacks data that it copied for a completed layout");
             inner.replica.roll_back().await?;
         }
-        let fresh: BTreeSet<PartitionId> = if chain.newest().version() > before {
+
+        let fresh: BTreeSet<PartitionId> = if is_newer {
             let classes = placements(chain.live());
             let given = |partition: &PartitionId| {
                 classes.iter().any(|bucket| is_newly_assigned(snapshot, &chain, *partition, bucket.as_ref()))
@@ -501,30 +540,32 @@ impl LayoutManager {
         } else {
             BTreeSet::new()
         };
-        let obsolete: Vec<Bytes> = if fresh.is_empty() && chain.live_from() == snapshot.chain.live_from() {
-            Vec::new()
-        } else {
+
+        let mut obsolete = Vec::new();
+        if !fresh.is_empty() || chain.live_from() != snapshot.chain.live_from() {
             // Discard checkpoints of completed layouts and of partitions about to be cleared.
-            let past = |point: &Checkpoint| point.layout <= chain.live_from() || fresh.contains(&point.partition);
-            let all = load_checkpoints(&**inner.replica.storage(), meta_keys::FINISHED_TRANSFERS)?
-                .into_iter()
-                .chain(load_checkpoints(&**inner.replica.storage(), meta_keys::TRANSFER_POSITIONS)?);
-            all.filter(past).map(|point| point.key).collect()
-        };
+            let is_past = |point: &Checkpoint| point.layout <= chain.live_from() || fresh.contains(&point.partition);
+            for prefix in [meta_keys::FINISHED_TRANSFERS, meta_keys::TRANSFER_POSITIONS] {
+                let points = load_checkpoints(&**inner.replica.storage(), prefix)?;
+                obsolete.extend(points.into_iter().filter(is_past).map(|point| point.key));
+            }
+        }
         inner.replica.delete_meta(obsolete).await?;
-        if chain.newest().version() > before {
-            inner.replica.close_rounds(chain.newest().version()).await?;
+
+        if is_newer {
+            inner.replica.close_rounds(version).await?;
         }
         if !fresh.is_empty() {
             prepare_partitions(&inner.replica, snapshot, &chain, &fresh).await?;
         }
+
         // This also flushes the changes to all those partitions.
         inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode())]).await?;
-        let version = chain.newest().version();
         let hash = chain.newest().hash();
-        if version > before {
+        if is_newer {
             info!(version, members = chain.newest().members().len(), %hash, "adopted a newer layout");
         }
+
         self.update_snapshot(|snapshot| {
             let mut trackers = (*snapshot.trackers).clone();
             let mut merged = (*snapshot.merged).clone();
@@ -551,7 +592,7 @@ impl LayoutManager {
 
     fn refuse_as_removed(&self, version: u64) {
         let reason = format!("this node was removed from the cluster in layout {version} or earlier");
-        if self.newest().is_some_and(|layout| layout.fleet().is_some()) {
+        if self.is_fleet() {
             // The node has left, or warns of the reason when it rejoins.
             return self.set_join_state(JoinState::Refused(reason));
         }
@@ -575,6 +616,7 @@ impl LayoutManager {
         if is_foreign_removal(snapshot.view(), other) && !self.inner.env.buggify.injects(Bug::AdoptForeignRemoval) {
             return Err(ChainError::Fork { version: other.newest().version() }.into());
         }
+
         let mut chain = (*snapshot.chain).clone();
         match chain.merge(other) {
             Ok(false) => Ok(false),
@@ -587,6 +629,7 @@ impl LayoutManager {
                     error!(bad = %error, "rejected a conflicting layout history; find out which nodes have the wrong \
                         layouts before making any other change");
                 }
+
                 let ours = other.newest().cluster() == snapshot.newest().cluster();
                 let gap = matches!(error, ChainError::Gap { .. }) && other.live_from() > snapshot.newest().version();
                 if ours && other.removed_stores().contains(&self.inner.me) {
@@ -610,40 +653,29 @@ impl LayoutManager {
     /// recovery starts.
     pub async fn merge_trackers(&self, reported: impl IntoIterator<Item = (StoreId, Tracker)>) {
         let mut rolled_back = None;
-        let mut news = false;
-        {
-            let Some(before) = self.snapshot() else { return };
-            let mut trackers = (*before.trackers).clone();
-            let live_from = before.chain.live_from();
-            let listed = |store| before.chain.live().iter().any(|layout| layout.member_by_store(store).is_some());
-            for (store, tracker) in reported {
-                if !listed(store) {
-                    continue;
-                }
-                match trackers.merge_received(self.inner.me, live_from, store, &tracker) {
+        if let Some(before) = self.snapshot() {
+            let me = self.inner.me;
+            let mut trackers = Trackers::clone(&before.trackers);
+            let mut has_news = false;
+            for (store, tracker) in reported.into_iter().filter(|(store, _)| before.chain.member(*store).is_some()) {
+                match trackers.merge_received(me, before.chain.live_from(), store, &tracker) {
                     TrackerUpdate::Known => {}
-                    TrackerUpdate::News => news = true,
+                    TrackerUpdate::News => has_news = true,
                     TrackerUpdate::WentBack => rolled_back = Some(tracker),
                 }
             }
-            if news {
-                self.publish(|current| {
-                    let Some(current) = current else { unreachable!("a layout snapshot was loaded above") };
-                    // Merge again, to keep trackers that were published concurrently.
-                    let mut both = (*current.trackers).clone();
-                    for (store, tracker) in trackers.iter().filter(|(store, _)| *store != self.inner.me) {
-                        both.merge_received(self.inner.me, current.chain.live_from(), store, tracker);
+
+            if has_news {
+                // Merge again, to keep trackers that were published concurrently.
+                self.update_trackers(|current, chain| {
+                    for (store, tracker) in trackers.iter().filter(|(store, _)| *store != me) {
+                        current.merge_received(me, chain.live_from(), store, tracker);
                     }
-                    both.prune(&current.chain);
-                    LayoutSnapshot::new(
-                        Arc::clone(&current.chain),
-                        Arc::new(both),
-                        Arc::clone(&current.merged),
-                        current.me,
-                    )
+                    current.prune(chain);
                 });
             }
         }
+
         if let Some(tracker) = rolled_back {
             self.recover_own_tracker(&tracker).await;
         }
@@ -661,6 +693,7 @@ impl LayoutManager {
         if progress.own.durable().covers(reported, live_from) {
             return;
         }
+
         if let Err(error) = self.inner.replica.roll_back().await {
             return error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
         }
@@ -704,11 +737,13 @@ impl LayoutManager {
         if self.newest().is_none_or(|newest| newest.version() != layout) {
             return Ok(false);
         }
+
         let version = Bytes::copy_from_slice(&layout.to_be_bytes());
         let entry = |(partition, source): &(PartitionId, StoreId)| {
             (checkpoint_key(meta_keys::FINISHED_TRANSFERS, *partition, *source), version.clone())
         };
         self.inner.replica.persist_meta(pairs.iter().map(entry).collect()).await?;
+
         self.update_snapshot(|snapshot| {
             let mut merged = (*snapshot.merged).clone();
             pairs.iter().for_each(|(partition, source)| merged.record(*partition, *source, layout));
@@ -731,13 +766,15 @@ impl LayoutManager {
     pub async fn catch_up(&self, from: StoreId, head: u64) -> Result<(), AdoptChainError> {
         let since = self.inner.env.clock.now();
         let mut last_fetch = self.inner.last_fetch.lock().await;
-        let newest = self.newest().map_or(0, |layout| layout.version());
+        let newest = self.newest_version();
         if newest >= head && head > 0 || last_fetch.get(&from).is_some_and(|at| *at >= since) {
             return Ok(());
         }
+
         last_fetch.retain(|_, at| since.since(*at) < FORGET_AFTER);
         last_fetch.insert(from, self.inner.env.clock.now());
         self.inner.metrics.layout.catch_ups.inc();
+
         let peers = &self.inner.peers;
         let request = RequestBody::Layouts(Layouts { since: newest });
         let reply = match peers.address_of_unknown_member(from) {
@@ -806,6 +843,7 @@ async fn prepare_partitions(
         (partition, is_old)
     };
     remove_old_copies(replica, partitions.iter().map(with_filter).collect()).await?;
+
     let classes = placements(snapshot.chain.live());
     let was_unowned = |at: &PartitionId| classes.iter().all(|bucket| snapshot.view().may_delete(*at, bucket.as_ref()));
     let unowned: Vec<PartitionId> = partitions.iter().copied().filter(was_unowned).collect();
@@ -837,9 +875,8 @@ fn is_newly_assigned(
     partition: PartitionId,
     bucket: Option<&Bucket>,
 ) -> bool {
-    let owned = |layout: &Layout| replicas_of(layout, partition, bucket).contains(snapshot.me);
     must_clear_partition(chain, snapshot.newest().version(), snapshot.me, partition, bucket)
-        && !snapshot.chain.live().iter().any(owned)
+        && !snapshot.live_replicas(partition, bucket).any(|set| set.contains(snapshot.me))
 }
 
 /// Returns whether a former owner may have writes to the bucket that no transfer has copied. A bucket change can pass
@@ -856,8 +893,7 @@ fn majority_of_owners_removed(
     partition: PartitionId,
     bucket: &Bucket,
 ) -> bool {
-    snapshot.chain.live().iter().any(|layout| {
-        let owners: Vec<StoreId> = replicas_of(layout, partition, Some(bucket)).stores().collect();
-        2 * owners.iter().filter(|owner| chain.removed_stores().contains(owner)).count() > owners.len()
+    snapshot.live_replicas(partition, Some(bucket)).any(|set| {
+        2 * set.stores().filter(|owner| chain.removed_stores().contains(owner)).count() > set.stores().count()
     })
 }

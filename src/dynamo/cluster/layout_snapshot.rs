@@ -1,11 +1,13 @@
 //! Immutable snapshot of this node's layout state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::dynamo::peers::UpSet;
+use crate::protocol::ring::live::{LayoutReplicaSet, replicas_of};
 use crate::protocol::ring::sync::FinishedTransfers;
 use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason, RequestLayouts};
-use crate::protocol::ring::{BucketSettings, Chain, ChainView, Layout, Trackers};
+use crate::protocol::ring::{BucketSettings, Chain, ChainView, Layout, Member, Trackers};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 /// Immutable snapshot of this node's layout state, published after flushing. Cheap to clone.
@@ -72,7 +74,36 @@ impl LayoutSnapshot {
 
     /// Returns whether this node serves through the members of a fleet that has not admitted it yet.
     pub(crate) fn is_guest(&self) -> bool {
-        self.guest_region.is_some() && !self.is_member() && !self.chain.removed_stores().contains(&self.me)
+        self.guest_region.is_some() && !self.is_member() && !self.is_removed(self.me)
+    }
+
+    /// Returns whether the cluster has permanently removed a store.
+    pub(crate) fn is_removed(&self, store: StoreId) -> bool {
+        self.chain.removed_stores().contains(&store)
+    }
+
+    /// Returns the stores of the newest layout's members.
+    pub(crate) fn member_stores(&self) -> impl Iterator<Item = StoreId> + Clone {
+        self.newest().members().iter().map(|member| member.store)
+    }
+
+    /// Returns the newest layout's members, except this node.
+    pub(crate) fn other_members(&self) -> impl Iterator<Item = &Member> {
+        self.newest().members().iter().filter(|member| member.store != self.me)
+    }
+
+    /// Returns a partition's replicas in each live layout, oldest first.
+    pub(crate) fn live_replicas(
+        &self,
+        partition: PartitionId,
+        bucket: Option<&Bucket>,
+    ) -> impl Iterator<Item = LayoutReplicaSet<'_>> {
+        self.chain.live().iter().map(move |layout| replicas_of(layout, partition, bucket))
+    }
+
+    /// Returns the stores that are a partition's replicas in any live layout.
+    pub(crate) fn live_owners(&self, partition: PartitionId, bucket: Option<&Bucket>) -> BTreeSet<StoreId> {
+        self.live_replicas(partition, bucket).flat_map(|set| set.stores().collect::<Vec<_>>()).collect()
     }
 
     pub(crate) fn is_voter(&self) -> bool {

@@ -97,6 +97,7 @@ impl MemberWatch {
                 }
             }
         };
+
         let mut state = self.state.lock();
         let observations = state.observe(snapshot, node.env.clock.now(), status_of);
         if snapshot.reaches_majority(&up) {
@@ -125,8 +126,9 @@ impl MemberWatch {
                 Err(_) => None,
             }
         };
-        let stores = newest.members().iter().map(|member| member.store);
-        let queries: Vec<_> = stores.filter(|store| *store == snapshot.me || up.is_up(*store)).map(query).collect();
+
+        let queries: Vec<_> =
+            snapshot.member_stores().filter(|store| *store == snapshot.me || up.is_up(*store)).map(query).collect();
         join_all(queries).await.into_iter().flatten().collect()
     }
 }
@@ -142,9 +144,10 @@ impl State {
         let base = &snapshot.chain.live()[0];
         let has_new_owners = self.follow_layout(snapshot);
         let backoff = FIRST_BACKOFF.saturating_mul(1 << self.undone.saturating_sub(1).min(16)).min(MAX_BACKOFF);
+
         let mut seen = Observations::default();
         self.members.retain(|store, _| newest.member_by_store(*store).is_some());
-        for store in newest.members().iter().map(|member| member.store) {
+        for store in snapshot.member_stores() {
             let status = status_of(store);
             let first = Record { unavailable_since: None, pages: (None, now), last_trouble: None, first_seen: now };
             let record = self.members.entry(store).or_insert(first);
@@ -152,10 +155,12 @@ impl State {
             if has_new_owners || status.pages != record.pages.0 {
                 record.pages = (status.pages, now);
             }
+
             let without_progress = now.since(record.pages.1);
             let is_hung = status.has_slow_disk && without_progress >= HUNG_AFTER;
             let is_available = status.is_writable && !is_hung;
             record.unavailable_since = (!is_available).then(|| record.unavailable_since.unwrap_or(now));
+
             let is_owner = newest.is_owner(store);
             let is_synced = snapshot.trackers.of(store).synced.contains(&newest.version());
             let is_joining = is_owner && !is_synced && !base.is_owner(store);
@@ -163,15 +168,22 @@ impl State {
             if !is_available || is_stalled || has_new_owners && self.is_undoing && !is_owner {
                 record.last_trouble = Some(now);
             }
+
             let is_unsteady = if is_owner {
                 now.since(record.last_trouble.unwrap_or(record.first_seen)) < REBALANCE_AFTER + backoff - FIRST_BACKOFF
             } else {
                 record.last_trouble.is_some_and(|at| now.since(at) < backoff)
             };
+
             seen.down.extend(record.unavailable_since.map(|since| (store, now.since(since))));
-            seen.stalled.extend(is_stalled.then_some(store));
-            seen.unsteady.extend(is_unsteady.then_some(store));
+            if is_stalled {
+                seen.stalled.insert(store);
+            }
+            if is_unsteady {
+                seen.unsteady.insert(store);
+            }
         }
+
         self.has_trouble = !seen.down.is_empty() || !seen.stalled.is_empty();
         seen
     }
@@ -208,7 +220,9 @@ fn decode(reply: &ObservationsReply) -> Option<Observations> {
     for member in &reply.unsteady {
         let store = StoreId::from_slice(&member.store)?;
         seen.down.extend(member.down_ms.map(|time| (store, Duration::from_millis(time))));
-        seen.stalled.extend(member.is_stalled.then_some(store));
+        if member.is_stalled {
+            seen.stalled.insert(store);
+        }
         seen.unsteady.insert(store);
     }
     reply.reaches_majority.then_some(seen)

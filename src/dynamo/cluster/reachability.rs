@@ -33,6 +33,7 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Res
     let release = query_release(peers, &joiner.peer_address)
         .await
         .map_err(|error| format!("member {} cannot query its release ({error})", peers.hello().name))?;
+
     if let Some(lowest) = layout.lowest_release().filter(|lowest| release < Some(*lowest)) {
         return Err(format!("the cluster needs release {lowest} or later; upgrade the node"));
     }
@@ -53,6 +54,7 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Res
     {
         return Err(format!("a bucket of the cluster excludes a region, but {error}"));
     }
+
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };
     let me = peers.hello().store;

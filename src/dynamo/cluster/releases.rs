@@ -55,11 +55,12 @@ pub(crate) fn prepare_layout(
         Some(_) => manager.releases().of(newest, store),
         None => joiners.release_of(store),
     };
+
     let lowest = next.members().iter().map(|member| release_of(member.store)).min().flatten();
     // A join needs no later release, so recording one would only rule out a downgrade.
-    let lowest = lowest.min(Some(Release::TRAILERS));
-    let is_recorded = !manager.inner.env.buggify.injects(Bug::JoinersVote);
-    trailer::prepare(snapshot.view(), next, lowest.filter(|_| is_recorded))
+    let lowest =
+        if manager.inner.env.buggify.injects(Bug::JoinersVote) { None } else { lowest.min(Some(Release::TRAILERS)) };
+    trailer::prepare(snapshot.view(), next, lowest)
 }
 
 /// Proposes format version 5 once every member is up and can read it. Returns when the cluster has it.
@@ -67,14 +68,15 @@ pub(crate) async fn start_format_5(manager: LayoutManager) {
     let inner = &manager.inner;
     loop {
         inner.env.clock.sleep(POLL_INTERVAL).await;
-        let Some(snapshot) = manager.snapshot().filter(|snapshot| snapshot.is_member()) else { return };
+        let Some(snapshot) = manager.member_snapshot() else { return };
         if snapshot.newest().lowest_release().is_some() {
             info!("the cluster has format version 5");
             return;
         }
+
         // A member that is down may be in the middle of a downgrade.
-        let is_up = |store| store == inner.me || inner.peers.up().get(store).is_some_and(|peer| peer.up);
-        let release_of = |store| manager.releases().of(snapshot.newest(), store).filter(|_| is_up(store));
+        let is_up = |store| store == inner.me || inner.peers.up().is_up(store);
+        let release_of = |store| if is_up(store) { manager.releases().of(snapshot.newest(), store) } else { None };
         let Some(next) = trailer::upgrade(snapshot.view(), release_of) else { continue };
         if let Err(error) = manager.propose(next, PROPOSAL_TIMEOUT).await {
             warn!(%error, "cannot start format version 5; retrying");

@@ -30,6 +30,7 @@ pub fn restore(storage: &dyn Storage, restored: &RestoredLayouts) -> Result<Memb
     let me = restored.member(copied).ok_or(RestoreStoreError::Stranger)?;
     let newest = restored.chain.newest();
     let version = newest.version();
+
     let mut batch = Batch::new();
     clear_meta(storage, &mut batch, &[meta_keys::ALL_LAYOUT, SEEN])?;
     batch.put(Keyspace::Meta, Bytes::from_static(meta_keys::LAYOUT_CHAIN), restored.chain.encode());
@@ -37,6 +38,7 @@ pub fn restore(storage: &dyn Storage, restored: &RestoredLayouts) -> Result<Memb
     let tracker = Tracker { ack: version, synced: [version].into(), sync_ack: version };
     batch.put(Keyspace::Meta, Bytes::from_static(meta_keys::TRACKER), tracker.encode());
     storage.commit(batch, Durability::Os)?;
+
     replica::restore(storage, me.store, &restored.stores, newest.grid().q())?;
     storage.flush()?;
     Ok(me.clone())

@@ -61,6 +61,7 @@ impl AddressBook {
         if from == to || moves.address_of(member) != from {
             return Ok(());
         }
+
         let key = Bytes::from([meta_keys::ADDRESSES, &member.store.as_bytes()[..]].concat());
         replica.persist_meta(vec![(key, Bytes::from(to.to_owned()))]).await?;
         moves.0.insert(member.store, to.to_owned());

@@ -50,9 +50,8 @@ pub(super) struct Clocks {
 
 impl Clocks {
     pub(super) fn new(max_clock_drift: Duration) -> Self {
-        let rule = DriftRule { max_clock_drift };
         Self {
-            rule,
+            rule: DriftRule { max_clock_drift },
             readings: BTreeMap::new(),
             unsettled_at: Mono::default(),
             forward_steps: ForwardSteps::default(),
@@ -94,7 +93,7 @@ impl Clocks {
     fn median_offset(&self) -> Option<i64> {
         let mut ahead: Vec<i64> = self.readings.values().map(|reading| reading.sample.ahead_ms).chain([0]).collect();
         ahead.sort_unstable();
-        (ahead.len() > 1).then(|| ahead[(ahead.len() - 1) / 2].saturating_neg())
+        if ahead.len() > 1 { Some(ahead[(ahead.len() - 1) / 2].saturating_neg()) } else { None }
     }
 }
 
@@ -122,6 +121,7 @@ impl ClusterClock<'_> {
             self.judge();
             let settled_at = inner.clocks.lock().unsettled_at + SETTLING_TIME;
             time = self.now();
+
             if time.known().is_some() || now >= settled_at.min(*deadline.get_or_insert(now + timeout / 2)) {
                 break;
             }
@@ -203,6 +203,7 @@ impl ClusterClock<'_> {
         let now = ClockPair::read(&*inner.env.clock);
         let held = identity.clock().judgement(now).map(|held| held.verdict);
         let evidence = self.evidence(&clocks, now);
+
         let among_reachable = || clocks.rule.evaluate(&Vec::from_iter(evidence.peers.iter().map(|peer| peer.0)));
         let bug = if evidence.peers.is_empty() { Bug::TrustLoneClock } else { Bug::TrustReachableClocks };
         let fresh = if inner.env.buggify.injects(bug) && among_reachable() == Drift::InTime {
@@ -210,6 +211,7 @@ impl ClusterClock<'_> {
         } else {
             evidence.judge(held.unwrap_or_default())
         };
+
         let drift = match (fresh, held) {
             (Some(ClockVerdict::Right), _) | (None, Some(ClockVerdict::Right)) => Drift::InTime,
             (Some(ClockVerdict::Wrong { ahead_ms }), _) => {
@@ -219,6 +221,7 @@ impl ClusterClock<'_> {
             // Some node on this side must take the writes without an expiry.
             _ => among_reachable(),
         };
+
         if let Drift::Ahead(offset) | Drift::Behind(offset) = drift {
             let ahead = matches!(drift, Drift::Ahead(_));
             clocks.was_ahead |= ahead;
@@ -229,6 +232,7 @@ impl ClusterClock<'_> {
                 );
             }
         }
+
         if fresh.is_some() || held.is_none() {
             let verdict = fresh.unwrap_or_default();
             let is_by_majority = evidence.by_majority().is_some();
@@ -245,6 +249,7 @@ impl ClusterClock<'_> {
         if self.judge() != Drift::InTime {
             return;
         }
+
         let was_ahead = {
             let clocks = inner.clocks.lock();
             // No peer contradicts a clock that is corrected while the node is stopped, or together with all others.
@@ -259,6 +264,7 @@ impl ClusterClock<'_> {
             let incarnation = identity.incarnation();
             self.0.update_hello(|hello| hello.incarnation = incarnation);
         }
+
         if identity.unblock_writes(WriteBlockReason::ClockDrift) {
             info!("no reachable member contradicts this node's clock; coordinating writes again");
         }

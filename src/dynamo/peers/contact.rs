@@ -29,6 +29,7 @@ impl MajorityContact {
         let time_of = |store| {
             if store == replica.identity().store() { Some(Mono(u64::MAX)) } else { answered.get(&store).copied() }
         };
+
         let mut times: Vec<_> = peers.inner.active_members.load().iter().copied().map(time_of).collect();
         times.sort_unstable();
         replica.isolated_writes().set_last_contact(times.iter().rev().nth(times.len() / 2).copied().flatten());

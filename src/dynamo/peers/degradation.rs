@@ -43,7 +43,11 @@ impl UpSet {
 
     /// Returns why a member that is up is degraded, as operators see it. That omits a peer that was only just slow.
     pub(crate) fn degradation(&self, store: StoreId) -> Option<Cause> {
-        match self.verdicts.get(&store).filter(|_| self.is_up(store))? {
+        if !self.is_up(store) {
+            return None;
+        }
+
+        match self.verdicts.get(&store)? {
             Verdict::Reported(cause) => Some(*cause),
             Verdict::SlowFromHere => Some(Cause::SlowResponses),
             Verdict::Suspect => None,
@@ -103,6 +107,7 @@ impl Degradation {
         let region_of = |store| Some(chain.as_ref()?.member(store)?.region.as_str());
         let regions = others.filter_map(|(store, _)| Some((*store, region_of(*store)?)));
         let locality = Locality { home: region_of(me.store).unwrap_or_default(), peers: regions.collect() };
+
         monitor.sample(peers.inner.env.clock.now(), stall, peers.inner.replica.take_longest_operation(), &locality);
         publish(peers, &monitor);
     }
@@ -124,7 +129,7 @@ pub(super) struct TimedCall<'a> {
 impl<'a> TimedCall<'a> {
     pub(super) fn start(peers: &'a Peers, store: StoreId, now: Mono) -> Option<Self> {
         let is_timed = peers.degradation().lock().on_call_sent(store, now);
-        is_timed.then(|| Self { peers, store })
+        if is_timed { Some(Self { peers, store }) } else { None }
     }
 }
 
@@ -139,12 +144,14 @@ fn publish(peers: &Peers, monitor: &DegradationMonitor) {
     let is_behind = || peers.inner.ahead.borrow().is_some_and(|ahead| ahead.head > peers.newest_layout_version());
     let misses_layout = monitor.own_cause() == Some(Cause::SlowDisk) && is_behind();
     peers.degradation().misses_layout.store(misses_layout, Ordering::Relaxed);
+
     let own = monitor.own_cause().map(|cause| (peers.hello().store, Verdict::Reported(cause)));
     let verdicts: BTreeMap<_, _> = monitor.verdicts().chain(own).collect();
     let before = peers.up();
     if verdicts == before.verdicts || peers.inner.env.buggify.injects(Bug::IgnoreDegradation) {
         return;
     }
+
     peers.update_up_set(|up| up.verdicts.clone_from(&verdicts));
     let after = peers.up();
     let chain = peers.inner.chain.load();

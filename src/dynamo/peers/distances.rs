@@ -20,11 +20,13 @@ impl DistanceTracker {
     pub(super) fn record(&self, peers: &Peers, store: StoreId, round_trip: Duration) {
         let Some(chain) = peers.inner.chain.load_full() else { return };
         let Some((me, member)) = chain.member(peers.hello().store).zip(chain.member(store)) else { return };
+
         let neighbourhood = match (member.region == me.region, member.zone == me.zone) {
             (true, true) => Neighbourhood::SameZone,
             (true, false) => Neighbourhood::SameRegion,
             (false, _) => Neighbourhood::OtherRegion,
         };
+
         let mut round_trips = self.round_trips.lock();
         if round_trips.record(member.store, neighbourhood, round_trip) {
             self.distances.store(Arc::new(round_trips.distances()));

@@ -1,13 +1,12 @@
 //! Sends [`Extension`] messages and dispatches them to their handlers.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Peers, member_of};
+use super::{Peers, refuse};
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::messages::extension::{self, Extension};
 use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Request};
@@ -71,6 +70,7 @@ impl Peers {
                 Err(error) => refuse(RefusalCode::Malformed, &error.to_string()),
             }
         };
+
         let registration = Registration { members_only: M::MEMBERS_ONLY, serve: Arc::new(serve) };
         self.inner.extensions.rcu(|registry| {
             let mut registry = Registry::clone(registry);
@@ -89,6 +89,7 @@ impl Peers {
         let call = self.call_as(M::NAME, store, extension::encode_request(message), 0, Vec::new(), timeout);
         let this = self.clone();
         let boot = self.boot_of(store);
+
         Box::pin(async move {
             let reply = interpret::<M>(call.await?);
             if let (Err(ExtensionError::Unsupported), Some(boot)) = (&reply, boot) {
@@ -126,10 +127,11 @@ impl Peers {
         let Some(registration) = registry.get(name) else {
             return Some(refuse(RefusalCode::Unknown, "this node does not support that request type"));
         };
-        let is_member = self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, from.store).is_some());
-        if registration.members_only && !is_member && !self.guests().contains(from.store) {
+
+        if registration.members_only && !self.is_member(from.store) && !self.guests().contains(from.store) {
             return Some(refuse(RefusalCode::NotOwner, "the sender is in no live layout known to this node"));
         }
+
         let caller = Caller {
             hello: Arc::clone(from),
             budget: Duration::from_micros(request.budget_us),
@@ -138,10 +140,6 @@ impl Peers {
         };
         Some((registration.serve)(caller, encoded.clone()))
     }
-}
-
-fn refuse(code: RefusalCode, detail: &str) -> BoxFuture<'static, Reply> {
-    Box::pin(ready(Reply::refused(code, detail)))
 }
 
 fn interpret<M: Extension>(reply: Reply) -> Result<M::Reply, ExtensionError> {

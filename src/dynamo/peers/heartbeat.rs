@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::{HEARTBEAT_EVERY, PeerFlags, PeerStatus, Peers};
+use super::{HEARTBEAT_EVERY, Inner, PeerFlags, PeerStatus, Peers};
 use crate::dynamo::replica::ClockPair;
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{CallError, CallResponse, Hello};
@@ -53,69 +53,67 @@ impl Peers {
 /// Starts the heartbeat task for one member.
 pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
     peers.detector().watch(store, peers.inner.env.clock.now());
-    let peers = peers.clone();
-    let tasks = peers.inner.env.tasks.clone();
-    tasks.spawn(async move {
-        let clock = peers.inner.env.clock.clone();
-        // Runs until the member is removed or its address changes, which starts a new task.
-        while peers.is_heartbeat_target(store, &address) {
-            let sent = clock.now();
-            let beat = peers.build_heartbeat(store);
-            let sent_wall = Wall(beat.wall_ms);
-            let request = Request { head: peers.newest_layout_version(), ..Request::new(RequestBody::Heartbeat(beat)) };
-            peers.degradation().lock().on_heartbeat_sent(store, sent);
-            let answer = peers.inner.transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await;
-            let now = clock.now();
-            let mut every = HEARTBEAT_EVERY;
-            if !peers.is_heartbeat_target(store, &address) {
-                return;
-            }
-            peers.degradation().lock().on_heartbeat_ended(store, now);
-            match answer {
-                Ok(answer) => on_heartbeat_reply(&peers, store, &answer, sent, sent_wall, now).await,
-                // A full local queue is no evidence about the peer.
-                Err(CallError::Busy(_)) => every = BUSY_RETRY_DELAY,
-                Err(error) => {
-                    peers.inner.metrics.peers.heartbeat_misses.inc();
-                    peers.inner.handshakes.record_failure(&error, now);
-                    explain_unreached(&peers, store, &error.to_string());
-                    peers.inner.clocks.lock().forget(store);
-                    // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.
-                    if error.is_definitely_undelivered() && now.since(sent) < HEARTBEAT_TIMEOUT {
-                        let mut detector = peers.detector();
-                        detector.connection_failed(store);
-                        mark_down(&peers, store, DownCause::Failed, &error.to_string());
-                    }
-                }
-            }
-            // Send the next heartbeat immediately after a timeout or when a peer has just joined.
-            let mut peer_joined = std::pin::pin!(peers.inner.peer_joined.notified());
-            peer_joined.as_mut().enable();
-            tokio::select! {
-                biased;
-                () = &mut peer_joined => {}
-                () = clock.sleep(every.saturating_sub(now.since(sent))) => {}
-            }
-        }
-    });
+    peers.inner.env.tasks.spawn(send_heartbeats(peers.clone(), store, address));
 }
 
-/// Starts the task that marks members down once their phi reaches the threshold, and samples for degradation.
-pub(super) fn start_failure_detection(peers: &Peers) {
-    let peers = peers.clone();
-    let tasks = peers.inner.env.tasks.clone();
-    tasks.spawn(async move {
-        loop {
-            let due = peers.inner.env.clock.now() + HEARTBEAT_EVERY;
-            peers.inner.env.clock.sleep(HEARTBEAT_EVERY).await;
-            let now = peers.inner.env.clock.now();
-            peers.degradation().sample(&peers, now.since(due));
-            let mut detector = peers.detector();
-            for store in detector.detect_failures(now) {
-                mark_down(&peers, store, DownCause::Unresponsive, "it does not answer heartbeats");
-            }
+/// Runs until the member is removed or its address changes, which starts a new task.
+async fn send_heartbeats(peers: Peers, store: StoreId, address: String) {
+    let Inner { env, transport, peer_joined, .. } = &*peers.inner;
+    while peers.is_heartbeat_target(store, &address) {
+        let sent = env.clock.now();
+        let beat = peers.build_heartbeat(store);
+        let sent_wall = Wall(beat.wall_ms);
+        let request = Request { head: peers.newest_layout_version(), ..Request::new(RequestBody::Heartbeat(beat)) };
+        peers.degradation().lock().on_heartbeat_sent(store, sent);
+        let answer = transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await;
+
+        let now = env.clock.now();
+        if !peers.is_heartbeat_target(store, &address) {
+            return;
         }
-    });
+        peers.degradation().lock().on_heartbeat_ended(store, now);
+
+        let mut interval = HEARTBEAT_EVERY;
+        match answer {
+            Ok(answer) => on_heartbeat_reply(&peers, store, &answer, sent, sent_wall, now).await,
+            // A full local queue is no evidence about the peer.
+            Err(CallError::Busy(_)) => interval = BUSY_RETRY_DELAY,
+            Err(error) => on_heartbeat_error(&peers, store, &error, sent, now),
+        }
+
+        // Send the next heartbeat immediately after a timeout or when a peer has just joined.
+        let _ = env.timeout(interval.saturating_sub(now.since(sent)), peer_joined.notified()).await;
+    }
+}
+
+fn on_heartbeat_error(peers: &Peers, store: StoreId, error: &CallError, sent: Mono, now: Mono) {
+    peers.inner.metrics.peers.heartbeat_misses.inc();
+    peers.inner.handshakes.record_failure(error, now);
+    explain_unreached(peers, store, &error.to_string());
+    peers.inner.clocks.lock().forget(store);
+
+    // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.
+    if error.is_definitely_undelivered() && now.since(sent) < HEARTBEAT_TIMEOUT {
+        let mut detector = peers.detector();
+        detector.connection_failed(store);
+        mark_down(peers, store, DownCause::Failed, &error.to_string());
+    }
+}
+
+/// Marks members down once their phi reaches the threshold, and samples for degradation.
+pub(super) async fn detect_failures(peers: Peers) {
+    let clock = &peers.inner.env.clock;
+    loop {
+        let due = clock.now() + HEARTBEAT_EVERY;
+        clock.sleep(HEARTBEAT_EVERY).await;
+        let now = clock.now();
+        peers.degradation().sample(&peers, now.since(due));
+
+        let mut detector = peers.detector();
+        for store in detector.detect_failures(now) {
+            mark_down(&peers, store, DownCause::Unresponsive, "it does not answer heartbeats");
+        }
+    }
 }
 
 /// Publishes why a member has not answered since this node started, and logs the first reason.
@@ -124,9 +122,11 @@ fn explain_unreached(peers: &Peers, store: StoreId, reason: &str) {
     if !up.get(store).is_some_and(|status| status.hello.is_none() && status.why != reason) {
         return;
     }
+
     if peers.down_causes().insert(store, DownCause::Failed).is_none() {
         info!(%store, why = reason, "cannot reach a member yet");
     }
+
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store).filter(|peer| !peer.up) {
             reason.clone_into(&mut peer.why);
@@ -139,11 +139,13 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
     if !peers.up().is_up(store) {
         return;
     }
+
     let now = peers.inner.env.clock.now();
     peers.down_causes().insert(store, cause);
     peers.inner.metrics.peers.went_down.inc();
     let hello = peers.up().get(store).and_then(|peer| peer.hello.clone());
     warn!(%store, name = hello.as_ref().map(|hello| hello.name.as_str()), why = reason, "a member is down");
+
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store) {
             *peer = PeerStatus { up: false, since: now, why: reason.to_owned(), ..peer.clone() };
@@ -168,6 +170,7 @@ async fn on_heartbeat_reply(
         explain_unreached(peers, store, &refused.detail);
     }
     let Some(ReplyBody::Alive(beat)) = answer.reply.body() else { return };
+
     peers.record_peer_layout_version(&answer.from, answer.reply.head);
     peers.record_member_lag(store, answer.reply.head);
     peers.inner.distances.record(peers, store, now.since(sent));
@@ -175,12 +178,14 @@ async fn on_heartbeat_reply(
     peers.inner.contact.on_heartbeat_reply(peers, store, sent, answer.reply.head);
     peers.clock().on_heartbeat_reply(store, ClockPair { mono: sent, wall: sent_wall }, now.since(sent), beat);
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
+
     let flags = PeerFlags::from_bits(beat.state);
     let up = peers.up();
     let before = up.get(store);
     let same_process =
         before.is_some_and(|peer| peer.hello.as_ref().is_some_and(|hello| hello.boot == answer.from.boot));
     let was_up = before.is_some_and(|peer| peer.up);
+
     if !(was_up && same_process) {
         // A returning peer may have evidence that this node's data directory was rolled back.
         if !super::identity_check::check_identity_with(peers, store).await {
@@ -191,10 +196,12 @@ async fn on_heartbeat_reply(
             warn!(%store, name = answer.from.name, here = local, there = remote, "[cluster] settings differ");
         }
     }
+
     // Re-read the clock: the rollback check's replies are also signs of life.
     let now = peers.inner.env.clock.now();
     let mut detector = peers.detector();
     detector.heartbeat(store, now);
+
     // The peer may have been marked down during the rollback check.
     let run_of = |hello: &Hello| (hello.generation, hello.incarnation);
     let same_run =
@@ -202,6 +209,7 @@ async fn on_heartbeat_reply(
     if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.flags() == flags && same_run(peer)) {
         return;
     }
+
     peers.inner.has_reached_cluster.store(true, Ordering::Release);
     let since = if was_up { before.map_or(now, |peer| peer.since) } else { now };
     let status = PeerStatus { up: true, since, mood: flags, hello: Some(answer.from.clone()), why: String::new() };

@@ -9,7 +9,7 @@ use super::Peers;
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, ReplyBody, RequestBody};
+use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, Reply, ReplyBody, RequestBody};
 use crate::protocol::causality::{PeerRunRecord, PreviousRun, StartupDecision, on_start};
 use crate::protocol::types::StoreId;
 
@@ -49,33 +49,30 @@ impl CheckReply {
 }
 
 async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply {
-    match peers.call(store, RequestBody::Recall(LastRunRequest { remember }), 0, IDENTITY_CHECK_TIMEOUT).await {
-        Ok(reply) => match reply.into_body() {
-            Some(ReplyBody::Recalled(record)) => CheckReply::Remembers(PeerRecord::from(&record)),
-            Some(ReplyBody::Refused(refused)) if refused.why() == RefusalCode::Ended => {
-                CheckReply::Refuses(refused.detail)
-            }
-            Some(ReplyBody::Refused(refused)) if refused.why() == RefusalCode::NotOwner => CheckReply::NotMember,
+    match peers
+        .call(store, RequestBody::Recall(LastRunRequest { remember }), 0, IDENTITY_CHECK_TIMEOUT)
+        .await
+        .map(Reply::into_body)
+    {
+        Ok(Some(ReplyBody::Recalled(record))) => CheckReply::Remembers(PeerRecord::from(&record)),
+        Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
+            RefusalCode::Ended => CheckReply::Refuses(refused.detail),
+            RefusalCode::NotOwner => CheckReply::NotMember,
             _ => CheckReply::NoAnswer,
         },
         Err(CallError::Rejected(reason)) if rejects_untargeted_call(peers, store).await => CheckReply::Refuses(reason),
-        Err(_) => CheckReply::NoAnswer,
+        _ => CheckReply::NoAnswer,
     }
 }
 
 /// Distinguishes a member that rejects this node from a different store at its address, such as a wiped node waiting to
 /// join. The latter accepts a call that expects no particular store id.
 async fn rejects_untargeted_call(peers: &Peers, store: StoreId) -> bool {
-    let Some(chain) = peers.inner.chain.load_full() else { return false };
-    let Some(member) = super::member_of(&chain, store) else { return false };
-    let call = peers
-        .call_address(
-            &peers.address_of(member),
-            RequestBody::Recall(LastRunRequest { remember: false }),
-            IDENTITY_CHECK_TIMEOUT,
-        )
-        .await;
-    matches!(call, Err(CallError::Rejected(_)))
+    let Some(member) = peers.member(store) else { return false };
+
+    let query = RequestBody::Recall(LastRunRequest { remember: false });
+    let answer = peers.call_address(&peers.address_of(&member), query, IDENTITY_CHECK_TIMEOUT).await;
+    matches!(answer, Err(CallError::Rejected(_)))
 }
 
 /// Returns whether the peer has seen a run or progress of this store that the data directory has no record of.
@@ -130,10 +127,12 @@ impl Peers {
                 CheckReply::NotMember | CheckReply::NoAnswer => {}
             }
         }
+
         // One member's acceptance outweighs another's rejection.
         if answers.is_empty() && refusal.is_some() {
             return Ok(refusal);
         }
+
         let identity = self.inner.replica.identity();
         let last = identity.previous_run();
         let peer_records: Vec<PeerRunRecord> = answers.iter().map(|remembered| remembered.memory).collect();
@@ -145,6 +144,7 @@ impl Peers {
         if start == StartupDecision::RolledBack {
             self.handle_rollback_evidence(&answers).await?;
         }
+
         let remembered = join_all(answered.iter().map(|store| query_peer(self, *store, true))).await;
         let remembered: Vec<PeerRecord> = remembered.into_iter().filter_map(CheckReply::into_record).collect();
         // A process started concurrently on a copy may have been recorded first.
@@ -153,12 +153,14 @@ impl Peers {
             self.handle_rollback_evidence(&remembered).await?;
             start = StartupDecision::RolledBack;
         }
+
         // Majorities intersect, so some responder knows the last run that kept its incarnation.
         let majority = members.len() / 2 + 1;
         let kept = remembered.iter().filter(|record| record.is_recorded).count();
         if start == StartupDecision::SameIncarnation && answers.len().min(kept) < majority {
             start = StartupDecision::NewIncarnation;
         }
+
         identity.apply_startup_decision(start)?;
         let incarnation = identity.incarnation();
         self.update_hello(|hello| hello.incarnation = incarnation);
@@ -179,12 +181,14 @@ impl Peers {
             "a peer has seen a newer state of this data directory, so it was rolled back or copied; resyncing \
              every partition from the other replicas"
         );
+
         let identity = self.inner.replica.identity();
         // Assign no versions until the actor ID has changed. On failure the block stays until the rollback is detected
         // again.
         identity.block_writes(WriteBlockReason::WentBack);
         self.inner.replica.roll_back().await?;
         identity.catch_up(generation, progress)?;
+
         let generation = identity.generation();
         let incarnation = identity.incarnation();
         self.update_hello(|hello| (hello.generation, hello.incarnation) = (generation, incarnation));
@@ -215,6 +219,7 @@ pub(super) async fn check_identity_with(peers: &Peers, store: StoreId) -> bool {
                 error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
                 return false;
             }
+
             // A peer with a failed disk cannot record the run, but still counts as up.
             matches!(query_peer(peers, store, true).await, CheckReply::Remembers(_))
         }

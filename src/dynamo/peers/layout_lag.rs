@@ -57,6 +57,7 @@ impl Peers {
         if !is_member && from.cluster != Some(chain.newest().handshake_id()) {
             return;
         }
+
         {
             let now = self.inner.env.clock.now();
             let version = chain.newest().version();
@@ -65,6 +66,7 @@ impl Peers {
             if earlier.is_none() || lag.addresses.len() >= MAX_ADDRESSES {
                 lag.addresses.clear();
             }
+
             let is_recent = |own: &OwnLag| now.since(own.last_report) < REPORT_LIFETIME;
             let first_report = earlier.filter(is_recent).map_or(now, |own| own.first_report);
             lag.own = Some(OwnLag { version, first_report, last_report: now });
@@ -72,6 +74,7 @@ impl Peers {
                 lag.addresses.insert(from.store, from.peer_address.clone());
             }
         }
+
         let reporter = PeerWithNewerLayout { store: from.store, head };
         self.inner.ahead.send_if_modified(|known| {
             let is_news = known.is_none_or(|known| known.head <= head && known != reporter);
@@ -84,8 +87,11 @@ impl Peers {
 
     /// Returns the address of a node that has reported a newer layout, if it is in none of this node's.
     pub(crate) fn address_of_unknown_member(&self, store: StoreId) -> Option<String> {
-        let is_member = self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, store).is_some());
-        self.inner.layout_lag.lock().addresses.get(&store).filter(|_| !is_member).cloned()
+        if self.is_member(store) {
+            return None;
+        }
+
+        self.inner.layout_lag.lock().addresses.get(&store).cloned()
     }
 
     /// Returns whether other nodes keep reporting a newer layout that this node has failed to fetch.
@@ -115,10 +121,13 @@ impl Peers {
             now >= from
         };
         drop(lag);
+
         if is_lagging != up.lagging.contains(&store) {
             self.update_up_set(|up| {
                 up.lagging.retain(|member| *member != store && up.peers.contains_key(member));
-                up.lagging.extend(is_lagging.then_some(store));
+                if is_lagging {
+                    up.lagging.insert(store);
+                }
             });
         }
     }

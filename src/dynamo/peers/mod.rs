@@ -43,16 +43,16 @@ use crate::platform::metrics::Metrics;
 use crate::platform::request::{RequestContext, Step};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::{
-    Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, RequestHeader, extension,
+    Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, RequestHeader, Target, extension,
 };
-use crate::platform::transport::{CallError, ForeignNode, Handler, Hello, Transport};
+use crate::platform::transport::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
 use crate::protocol::membership::degradation::{Cause, Verdict};
 use crate::protocol::membership::{FailureDetector, PhiRules};
 use crate::protocol::pacing::LatencyWindow;
 use crate::protocol::ring::{Chain, Member};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
+use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId, Wall};
 
 pub(crate) use clocks::SETTLING_TIME;
 pub(crate) use degradation::Rank;
@@ -423,16 +423,24 @@ impl Peers {
         if self.inner.chain.load().is_none() || self.inner.watching.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let me = self.hello().store;
         let since = self.inner.env.clock.now();
-        let hello = Some(self.hello());
         self.update_up_set(|up| {
-            let flags = PeerFlags::default();
-            let hello = hello.clone();
-            up.peers.insert(me, PeerStatus { up: true, since, mood: flags, hello, why: String::new() });
+            up.peers.insert(
+                me,
+                PeerStatus {
+                    up: true,
+                    since,
+                    mood: PeerFlags::default(),
+                    hello: Some(self.hello()),
+                    why: String::new(),
+                },
+            );
         });
+
         self.update_heartbeat_targets();
-        heartbeat::start_failure_detection(self);
+        self.inner.env.tasks.spawn(heartbeat::detect_failures(self.clone()));
         clocks::start(self);
     }
 
@@ -447,16 +455,21 @@ impl Peers {
         if members.len() == 1 {
             self.inner.has_reached_cluster.store(true, Ordering::Release);
         }
+
         self.update_up_set(|up| {
             up.peers.retain(|store, _| *store == me || members.contains_key(store));
             for store in members.keys().filter(|store| **store != me) {
-                let flags = PeerFlags::default();
-                let hello = None;
-                let unknown =
-                    || PeerStatus { up: false, since, mood: flags, hello, why: heartbeat::NO_REPLY_YET.into() };
+                let unknown = || PeerStatus {
+                    up: false,
+                    since,
+                    mood: PeerFlags::default(),
+                    hello: None,
+                    why: heartbeat::NO_REPLY_YET.into(),
+                };
                 up.peers.entry(*store).or_insert_with(unknown);
             }
         });
+
         self.inner.last_replies.lock().retain(|store, _| members.contains_key(store));
         let gone: Vec<StoreId> = beating.keys().copied().filter(|store| !members.contains_key(store)).collect();
         for store in gone {
@@ -470,6 +483,7 @@ impl Peers {
             self.inner.contact.forget(store);
             self.inner.latencies.lock().remove(&store);
         }
+
         for (store, address) in members.into_iter().filter(|(store, _)| *store != me) {
             if beating.get(&store) != Some(&address) {
                 beating.insert(store, address.clone());
@@ -590,8 +604,7 @@ impl Peers {
     /// Returns the 95th percentile of a member's recent RPC latencies.
     #[must_use]
     pub fn p95(&self, store: StoreId) -> Option<Duration> {
-        let latencies = self.inner.latencies.lock();
-        latencies.get(&store).and_then(LatencyWindow::p95)
+        self.inner.latencies.lock().get(&store)?.p95()
     }
 
     /// Returns the lowest and the highest [`Peers::p95`] of `stores`.
@@ -604,8 +617,7 @@ impl Peers {
     /// Returns the median of a member's recent RPC latencies.
     #[must_use]
     pub fn median(&self, store: StoreId) -> Option<Duration> {
-        let latencies = self.inner.latencies.lock();
-        latencies.get(&store).and_then(LatencyWindow::median)
+        self.inner.latencies.lock().get(&store)?.median()
     }
 
     /// Sends a request to `address` without checking the receiver's store id. Used for bootstrap and identity checks.
@@ -614,7 +626,7 @@ impl Peers {
         address: &str,
         body: RequestBody,
         budget: Duration,
-    ) -> BoxFuture<'static, Result<crate::platform::transport::CallResponse, CallError>> {
+    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
         self.call_store_at(address, None, body, budget)
     }
 
@@ -626,7 +638,7 @@ impl Peers {
         expect: Option<StoreId>,
         body: RequestBody,
         budget: Duration,
-    ) -> BoxFuture<'static, Result<crate::platform::transport::CallResponse, CallError>> {
+    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
         self.inner.transport.call(address, expect, Request::new(body), budget)
     }
 
@@ -677,9 +689,10 @@ impl Peers {
         budget: Duration,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<> {
         // Barriers, listings and extensions can take long on the peer, so they would distort the latency estimate.
-        let waits =
+        let is_slow =
             matches!(body, RequestBody::Settle(_) | RequestBody::List(_)) || extension::name_of(&body).is_some();
         let is_replica_call = matches!(body, RequestBody::Read(_) | RequestBody::Write(_));
+
         let (timeline, sampled) =
             RequestContext::read(|own| Some((own.timeline.clone(), own.trace))).unwrap_or_default();
         let this = self.traced(self.trace.filter(|own| own.is_sampled()).or(sampled).or(self.trace));
@@ -700,6 +713,7 @@ impl Peers {
                         .guests()
                         .get(store)
                         .ok_or_else(|| CallError::NotSent("the target node is not a member".into()))?;
+
                     (&guest.name, guest.peer_address.as_str())
                 };
                 let budget_us = u64::try_from(budget.as_micros()).unwrap_or(u64::MAX);
@@ -711,9 +725,11 @@ impl Peers {
                 this.inner.metrics.transport.calls.inc();
                 this.inner.transport.call(address, Some(store), request, budget)
             };
-            let timed = is_replica_call.then(|| degradation::TimedCall::start(&this, store, sent));
+
+            let timed = if is_replica_call { degradation::TimedCall::start(&this, store, sent) } else { None };
             let answer = called.await;
             drop(timed);
+
             let now = this.inner.env.clock.now();
             step.end_with(now, trace::result_of(&answer));
             if answer.is_err() {
@@ -721,18 +737,13 @@ impl Peers {
             }
             answer.map(|answer| {
                 this.inner.last_replies.lock().insert(store, now);
-                if !waits {
-                    this.record_latency(store, now.since(sent));
+                if !is_slow {
+                    this.inner.latencies.lock().entry(store).or_default().record(now.since(sent));
                 }
                 this.record_peer_layout_version(&answer.from, answer.reply.head);
                 answer.reply
             })
         }
-    }
-
-    fn record_latency(&self, store: StoreId, took: Duration) {
-        let mut latencies = self.inner.latencies.lock();
-        latencies.entry(store).or_default().record(took);
     }
 
     /// Updates the liveness snapshot and notifies subscribers.
@@ -758,6 +769,7 @@ impl Handler for Peers {
                 peer.store, me.peer_address, peer.peer_address
             ));
         }
+
         self.inner.handshakes.record_peer(&me, peer);
         let Some(chain) = self.inner.chain.load_full() else { return Ok(()) };
         let Some(member) = member_of(&chain, peer.store) else { return Ok(()) };
@@ -767,6 +779,7 @@ impl Handler for Peers {
             let may_announce = relocation::claims_to_be(member, peer);
             return if may_announce { Ok(()) } else { Err(relocation::wrong_address_message(member, &address, peer)) };
         }
+
         if let Some(status) = self.up().get(peer.store)
             && let Some(known) = &status.hello
             && status.up
@@ -811,37 +824,25 @@ impl Peers {
         {
             return Box::pin(std::future::ready(refusal));
         }
+
         self.record_peer_layout_version(&from, request.head);
         let Some(services) = self.inner.services.load_full() else {
-            return Box::pin(async { Reply::refused(RefusalCode::Stopping, "this node is stopping") });
+            return refuse(RefusalCode::Stopping, "this node is stopping");
         };
-        let traced = request.trace().filter(|_| trace::is_on());
-        let served = traced.map(|trace| trace::RequestSpan::to_peer(&self.inner.env, trace, &from, &request));
+
+        let span = match request.trace() {
+            Some(trace) if trace::is_on() => Some(trace::RequestSpan::to_peer(&self.inner.env, trace, &from, &request)),
+            _ => None,
+        };
         let reply: BoxFuture<'static, Reply> = match &request.ask {
             Some(RequestBody::Heartbeat(theirs)) => {
-                let this = self.clone();
-                let progress = theirs.progress;
-                let beat = self.build_heartbeat(from.store);
-                let flags = PeerFlags::from_bits(beat.state);
-                let now = self.inner.env.clock.now();
-                self.recognition().on_heartbeat(from.store, from.boot, flags, now);
-                if this.inner.still_joining.lock().remove(&from.store) {
-                    this.inner.peer_joined.notify_waiters();
-                }
-                if this.inner.seen.is_new_progress(&from, progress) {
-                    // Flush in the background, so that a slow disk does not make this node look down.
-                    let tasks = this.inner.env.tasks.clone();
-                    tasks.spawn(async move {
-                        // Disk failures are reported elsewhere, and the next heartbeat repeats the value.
-                        let _ = this.inner.seen.record_progress(&this.inner.replica, &from, progress).await;
-                    });
-                }
+                let beat = self.answer_heartbeat(from, theirs.progress);
                 Box::pin(async move { Reply::new(ReplyBody::Alive(beat)) })
             }
             // A non-member must not answer: a node on a copied directory would take the reply as a member's approval of
             // its identity.
-            Some(RequestBody::Recall(_)) if !self.is_member() => {
-                Box::pin(async { Reply::refused(RefusalCode::NotOwner, "this process is not a member of the cluster") })
+            Some(RequestBody::Recall(_)) if !self.is_member(self.hello().store) => {
+                refuse(RefusalCode::NotOwner, "this process is not a member of the cluster")
             }
             Some(RequestBody::Recall(recall)) => {
                 let this = self.clone();
@@ -854,10 +855,9 @@ impl Peers {
             ) => services.cluster.serve(from, request),
             Some(RequestBody::Gossip(_) | RequestBody::Buckets(_)) => services.gossip.serve(from, request),
             Some(_) => self.serve_extension(&from, &request).unwrap_or_else(|| services.data.serve(from, request)),
-            None => {
-                Box::pin(async { Reply::refused(RefusalCode::Unknown, "this node does not support that request type") })
-            }
+            None => refuse(RefusalCode::Unknown, "this node does not support that request type"),
         };
+
         let this = self.clone();
         let answer = async move {
             let mut reply = reply.await;
@@ -865,11 +865,39 @@ impl Peers {
             reply.head = this.newest_layout_version();
             reply
         };
-        match served {
+        match span {
             None => Box::pin(answer),
-            Some(served) => Box::pin(served.run(answer)),
+            Some(span) => Box::pin(span.run(answer)),
         }
     }
+
+    fn answer_heartbeat(&self, from: Arc<Hello>, progress: u64) -> Heartbeat {
+        let beat = self.build_heartbeat(from.store);
+        let now = self.inner.env.clock.now();
+        self.recognition().on_heartbeat(from.store, from.boot, PeerFlags::from_bits(beat.state), now);
+        if self.inner.still_joining.lock().remove(&from.store) {
+            self.inner.peer_joined.notify_waiters();
+        }
+
+        if self.inner.seen.is_new_progress(&from, progress) {
+            // Flush in the background, so that a slow disk does not make this node look down.
+            let inner = Arc::clone(&self.inner);
+            self.inner.env.tasks.spawn(async move {
+                // Disk failures are reported elsewhere, and the next heartbeat repeats the value.
+                let _ = inner.seen.record_progress(&inner.replica, &from, progress).await;
+            });
+        }
+        beat
+    }
+}
+
+/// Returns the name of an object in peer messages.
+pub(crate) fn target_of(id: &ObjectId, generation: u64) -> Target {
+    Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() }
+}
+
+fn refuse(code: RefusalCode, detail: &str) -> BoxFuture<'static, Reply> {
+    Box::pin(std::future::ready(Reply::refused(code, detail)))
 }
 
 /// Returns the members of the live layouts, newest layout first, excluding removed stores.
@@ -889,9 +917,8 @@ fn member_of(chain: &Chain, store: StoreId) -> Option<&Member> {
 }
 
 impl Peers {
-    fn is_member(&self) -> bool {
-        let me = self.hello().store;
-        self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, me).is_some())
+    fn is_member(&self, store: StoreId) -> bool {
+        self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, store).is_some())
     }
 
     fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
@@ -914,6 +941,7 @@ impl Peers {
         } else {
             refusing.clear();
         }
+
         let me = self.hello().store;
         let alone = !self.up().peers.iter().any(|(other, peer)| peer.up && *other != me);
         let identity = self.inner.replica.identity();

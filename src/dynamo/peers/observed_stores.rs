@@ -74,6 +74,7 @@ impl ObservedStores {
         if self.get(store).is_some_and(|recorded| recorded.generation >= generation) {
             return Ok(());
         }
+
         self.change(replica, store, |observation| {
             if generation > observation.generation {
                 observation.generation = generation;
@@ -100,10 +101,9 @@ impl ObservedStores {
         if self.flushing.try_lock().is_err() {
             return Ok(());
         }
-        let generation = hello.generation;
-        let boot = hello.boot;
+
         self.change(replica, hello.store, |observation| {
-            if (observation.generation, observation.boot) == (generation, boot) {
+            if (observation.generation, observation.boot) == (hello.generation, hello.boot) {
                 observation.progress = observation.progress.max(progress);
             }
         })
@@ -124,6 +124,7 @@ impl ObservedStores {
         if after == before {
             return Ok(());
         }
+
         let mut value = BytesMut::with_capacity(24);
         [after.generation, after.boot, after.progress].into_iter().for_each(|number| value.put_u64(number));
         replica.persist_meta(vec![(key_of(store), value.freeze())]).await?;

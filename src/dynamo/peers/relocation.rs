@@ -109,7 +109,7 @@ impl Peers {
             .is_some_and(|id| storage.get(Keyspace::Meta, meta_keys::DIRECTORY_ID).ok().flatten() == Some(id))
     }
 
-    fn member(&self, store: StoreId) -> Option<Member> {
+    pub(super) fn member(&self, store: StoreId) -> Option<Member> {
         member_of(self.inner.chain.load().as_ref()?, store).cloned()
     }
 
@@ -121,7 +121,11 @@ impl Peers {
         let refuses = address != from.peer_address
             && claims_to_be(member, from)
             && request.ask.as_ref().and_then(name_of) != Some(AnnounceMove::NAME);
-        refuses.then(|| Reply::refused(RefusalCode::Ended, wrong_address_message(member, address, from)))
+        if !refuses {
+            return None;
+        }
+
+        Some(Reply::refused(RefusalCode::Ended, wrong_address_message(member, address, from)))
     }
 
     pub(super) async fn serve_move(self, caller: Caller, message: AnnounceMove) -> MoveReply {
@@ -145,6 +149,7 @@ impl Peers {
                 self.record_move(&member, &old, &node.peer_address).await;
             }
         }
+
         if self.address_of(&member) == node.peer_address { MoveVerdict::Recorded } else { MoveVerdict::Pending }
     }
 
@@ -212,6 +217,7 @@ impl MoveAnnouncer {
         if !has_moved || replica.identity().opened().clean || self.peers.is_original_directory() {
             return Ok(());
         }
+
         warn!(
             "this node has a new address, was not shut down cleanly, and its data directory may be an incomplete \
              copy; resyncing every partition from the other replicas"
@@ -235,12 +241,14 @@ impl MoveAnnouncer {
         let moved = replies.values().flat_map(|reply| &reply.moved);
         self.reported = moved.filter_map(|at| Some((StoreId::from_slice(&at.store)?, at.address.clone()))).collect();
         self.check_replies(&replies)?;
+
         // Record the move locally first, so that a later return to the old address is announced too.
         let old = self.peers.address_of(&self.me);
         let new = self.peers.hello().peer_address.clone();
         if old != new {
             self.peers.record_move(&self.me, &old, &new).await;
         }
+
         if !self.accepted && replies.values().any(|reply| reply.verdict() == MoveVerdict::Deferred) {
             return Ok(());
         }
@@ -270,6 +278,7 @@ impl MoveAnnouncer {
         let is_missing = |store| store != self.me.store && !up.is_up(store);
         let missing = chain.iter().flat_map(|chain| members_of(chain)).filter(|member| is_missing(member.store));
         let mut targets: BTreeSet<String> = missing.map(|member| self.peers.address_of(member)).collect();
+
         if !targets.is_empty() {
             targets.extend(self.seeds.iter().cloned());
             targets.extend(self.reported.iter().filter(|(store, _)| is_missing(*store)).map(|(_, at)| at.clone()));

@@ -80,6 +80,7 @@ impl Silence<'_> {
         if self.is_responsive(first) || !is_near() {
             return;
         }
+
         let up = self.0.up();
         let healthy = owners.iter().take_while(|owner| up.rank(**owner) == Rank::Healthy).count();
         if healthy > 1
@@ -101,6 +102,7 @@ impl Silence<'_> {
             if self.is_responsive(owner) {
                 return Some(index);
             }
+
             pings.push(async move { self.answers_ping(owner, timeout).await.then_some(index) });
             if let Ok(Some(Some(answered))) = self.0.inner.env.timeout(self.limit(owner), pings.next()).await {
                 return Some(answered);

@@ -11,13 +11,13 @@ use tracing::warn;
 
 use super::Fleet;
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
+use crate::dynamo::peers::target_of;
 use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::fleet::ConfirmCopy;
-use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Target, Write, Writes};
+use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Write, Writes};
 use crate::protocol::ring::Member;
-use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::movers::stored_placements;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
@@ -49,7 +49,7 @@ pub(crate) struct Evacuation<'a> {
 impl<'a> Evacuation<'a> {
     pub(crate) fn plan(fleet: &'a Fleet) -> Option<Self> {
         let node = &fleet.inner.node;
-        let snapshot = node.layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
+        let snapshot = node.layout_manager.member_snapshot()?;
         let mut receivers = fleet.answering_in_region(&snapshot);
         receivers.retain(|store| !fleet.is_leaving(*store));
         Some(Self { fleet, node, snapshot, receivers })
@@ -59,7 +59,7 @@ impl<'a> Evacuation<'a> {
     pub(crate) fn is_complete(&self) -> bool {
         let live = self.snapshot.chain.live();
         let is_covered = |partition, bucket: &Option<Bucket>| {
-            let sets = live.iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
+            let sets = self.snapshot.live_replicas(partition, bucket.as_ref());
             sets.filter(|set| set.contains(self.snapshot.me))
                 .all(|set| set.stores().any(|store| self.receivers.contains(&store)))
         };
@@ -80,6 +80,7 @@ impl<'a> Evacuation<'a> {
                 }
             }
         }
+
         let newest = self.snapshot.newest();
         let lacks_copy = |member: &Member| {
             member.region == self.snapshot.region()
@@ -87,6 +88,7 @@ impl<'a> Evacuation<'a> {
                 && !self.receivers.contains(&member.store)
                 && !self.fleet.is_gone(member.store)
         };
+
         let confirmation =
             ConfirmCopy { until_layout: newest.members().iter().any(lacks_copy).then(|| newest.version()) };
         let confirm = |receiver: &StoreId| self.node.peers.send(*receiver, &confirmation, RPC_TIMEOUT);
@@ -98,25 +100,31 @@ impl<'a> Evacuation<'a> {
         let replica = &self.node.replica;
         let buckets = stored_placements(self.snapshot.chain.live());
         for partition in self.snapshot.newest().grid().partitions() {
-            let is_shared = buckets.iter().any(|bucket| self.shares(receiver, partition, bucket.as_ref()));
-            let mut next = is_shared.then(Bytes::new);
+            if !buckets.iter().any(|bucket| self.shares(receiver, partition, bucket.as_ref())) {
+                continue;
+            }
+
+            let mut next = Some(Bytes::new());
             while let Some(after) = next {
                 let epoch = replica.epoch(partition).0;
                 let page = replica.page(partition, after, PAGE_BYTES, Inventory::default()).await?;
-                let to_write = |(stored, record): (Bytes, Bytes)| {
-                    let (id, generation) = name_of(&stored)?;
-                    let is_current = generation == self.snapshot.newest().settings(&id.bucket).generation;
-                    let target =
-                        Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
-                    (is_current && self.shares(receiver, partition, Some(&id.bucket))).then_some(Write {
-                        target,
-                        record,
-                        epoch,
-                        flush: false,
-                        repair: true,
-                    })
-                };
-                let writes: Vec<Write> = page.entries.into_iter().filter_map(to_write).collect();
+
+                let mut writes = Vec::new();
+                for (stored, record) in page.entries {
+                    if let Some((id, generation)) = name_of(&stored)
+                        && generation == self.snapshot.newest().settings(&id.bucket).generation
+                        && self.shares(receiver, partition, Some(&id.bucket))
+                    {
+                        writes.push(Write {
+                            target: target_of(&id, generation),
+                            record,
+                            epoch,
+                            flush: false,
+                            repair: true,
+                        });
+                    }
+                }
+
                 for batch in writes.chunks(MAX_WRITES_PER_REQUEST) {
                     self.send(receiver, batch.to_vec()).await?;
                 }
@@ -127,8 +135,9 @@ impl<'a> Evacuation<'a> {
     }
 
     fn shares(&self, receiver: StoreId, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
-        let mut sets = self.snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket));
-        sets.any(|set| set.contains(self.snapshot.me) && set.contains(receiver))
+        self.snapshot
+            .live_replicas(partition, bucket)
+            .any(|set| set.contains(self.snapshot.me) && set.contains(receiver))
     }
 
     /// Sends a batch, and repeats the writes that the receiver refuses, as it does when it is overloaded.

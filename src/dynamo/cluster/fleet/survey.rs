@@ -112,7 +112,7 @@ impl Fleet {
         let snapshot = node.layout_manager.snapshot();
         let mut report = Report::default();
         if let Some(snapshot) = &snapshot {
-            let is_removed = snapshot.chain.removed_stores().contains(&caller.store);
+            let is_removed = snapshot.is_removed(caller.store);
             if !snapshot.is_guest() {
                 report = Report {
                     history: snapshot.newest().fleet_history(),
@@ -127,6 +127,7 @@ impl Fleet {
                 node.peers.guests().record(caller);
             }
         }
+
         let mut reply =
             Answer { store: node.replica.identity().store(), is_leaving: is_leaving.get(), report }.encode();
         reply.written_names = self.inner.written_names.to_wire();
@@ -154,7 +155,8 @@ impl Fleet {
         let Some(snapshot) = node.layout_manager.snapshot() else { return };
         let Some(history) = snapshot.newest().fleet_history() else { return };
         let began = node.env.clock.now();
-        node.peers.guests().prune(|store| snapshot.chain.removed_stores().contains(&store));
+        node.peers.guests().prune(|store| snapshot.is_removed(store));
+
         let waiting = joiners.now();
         let members = snapshot.newest().members().iter().chain(waiting.iter().map(|joiner| &joiner.member));
         let members = members.map(|member| member.peer_address.clone());
@@ -163,11 +165,13 @@ impl Fleet {
         let probes: Vec<_> = addresses.iter().map(|address| self.probe(address)).collect();
         let results: BTreeMap<&str, Probed> =
             addresses.iter().map(String::as_str).zip(join_all(probes).await).collect_map();
+
         for joiner in &waiting {
             if matches!(results.get(joiner.member.peer_address.as_str()), Some(Probed::Vacant)) {
                 joiners.forget(joiner.member.store);
             }
         }
+
         self.record(&snapshot, history, &results, began);
         let reports = results.values().filter_map(|probed| match probed {
             Probed::Answered(answer) => Some(&answer.report),
@@ -185,6 +189,7 @@ impl Fleet {
         let host = snapshot.as_ref().filter(|snapshot| snapshot.is_guest()).map(|snapshot| snapshot.newest().cluster());
         let guest_of = host.map(|cluster| Bytes::copy_from_slice(cluster.as_bytes())).unwrap_or_default();
         let query = QueryFleet { is_leaving: is_leaving.get(), seed_names: seeds.names(), guest_of };
+
         let reply = node.peers.send_to_address(address, &query, timeout).await?;
         let answer = Answer::decode(&reply).ok_or(ExtensionError::Unsupported)?;
         let is_known = snapshot.is_some_and(|snapshot| {
@@ -194,6 +199,7 @@ impl Fleet {
         if is_known {
             self.inner.written_names.merge(&reply.written_names);
         }
+
         // Different names for the same instances are one fleet, for example while a deploy renames its Service.
         if is_known
             || reply.addresses.is_empty()
@@ -220,7 +226,7 @@ impl Fleet {
         let mut survey = survey.lock();
         let mut reports = Reports::new();
         let mut missing = Vec::new();
-        for member in snapshot.newest().members().iter().filter(|member| member.store != snapshot.me) {
+        for member in snapshot.other_members() {
             match results.get(member.peer_address.as_str()) {
                 Some(Probed::Answered(answer))
                     if answer.store == member.store && !answer.report.is_from_other_history(&history) =>
@@ -232,6 +238,7 @@ impl Fleet {
                 Some(Probed::Silent) | None => missing.push((member, false)),
             }
         }
+
         let is_removed = reports.values().any(|report| report.has_removed_caller);
         let has_majority = has_majority(&snapshot.chain, snapshot.me, &reports) && !is_removed;
         if has_majority {
@@ -241,6 +248,7 @@ impl Fleet {
                 survey.missing_since.clear();
             }
         }
+
         // Seeds that omit a running member are no evidence about the others.
         let is_missing = |member: &Member| missing.iter().any(|(other, _)| other.store == member.store);
         let running = || snapshot.newest().members().iter().filter(|member| !is_missing(member));
@@ -251,6 +259,7 @@ impl Fleet {
             let is_unlisted = listed.as_ref().is_some_and(|all| !all.contains(&member.peer_address));
             own.missing.insert(member.store, Absence { duration, is_gone: *is_vacated || is_unlisted });
         }
+
         let has_silent_member = own.missing.values().any(|absence| !absence.is_gone && absence.duration >= CUT_AFTER);
         own.is_cut_off = has_silent_member && !can_spare(snapshot.view(), &own.missing.keys().copied().collect());
 
@@ -260,11 +269,10 @@ impl Fleet {
         is_irremovable.store(holds_needed_data || !has_majority && is_last_side, Ordering::Release);
 
         own.transferred = Transferred::of(&snapshot.chain, &snapshot.merged);
-        survey
-            .copies
-            .retain(|copy| snapshot.chain.live().iter().any(|layout| layout.member_by_store(copy.source).is_some()));
+        survey.copies.retain(|copy| snapshot.chain.member(copy.source).is_some());
         survey.extend_copies(snapshot.newest());
         own.copies.clone_from(&survey.copies);
+
         survey.missing_since.retain(|store, _| own.missing.contains_key(store));
         survey.leaving.retain(|store| snapshot.newest().member_by_store(*store).is_some());
         reports.insert(snapshot.me, own);
@@ -281,11 +289,13 @@ impl Fleet {
         if reports.iter().any(|report| report.has_removed_caller && !report.is_from_other_history(history)) {
             return Some("the other members have removed this node from the fleet");
         }
+
         let overdue =
             || self.own_report().missing.values().filter(|absence| absence.duration >= options.fence_after()).count();
         if snapshot.is_guest() && overdue() == snapshot.newest().members().len() {
             return Some("no member answers this guest any more");
         }
+
         let now = node.env.clock.now();
         let is_isolated = self.time_without_majority() >= options.fence_after();
         let is_outranked = reports.iter().any(|report| report.wins_over(history, is_isolated))
@@ -294,6 +304,7 @@ impl Fleet {
         survey.outranked_since = is_outranked.then(|| survey.outranked_since.unwrap_or(now));
         // Otherwise this history could admit the members that have just given it up.
         joiners.set_suspended(is_outranked);
+
         let is_due = survey.outranked_since.is_some_and(|since| now.since(since) >= YIELD_AFTER);
         is_due.then_some("the fleet has split, and this node is in the part that gives way")
     }
