@@ -10,12 +10,11 @@ use std::collections::BTreeMap;
 use tracing::warn;
 
 use super::DataService;
+use crate::dynamo::coordinator::validation::replica_error_reply;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend, Descended, RootsCompared};
 use crate::platform::transport::messages::{Reply, ReplyBody};
-use crate::protocol::merkle::{
-    MerkleReadResult, MerkleReply as Answers, MerkleResponder, Root, Roots, RootsReply, answer_roots,
-};
+use crate::protocol::merkle::{MerkleReply, MerkleResponder, Root, Roots, RootsReply, answer_roots};
 use crate::protocol::types::PartitionId;
 
 impl DataService {
@@ -25,7 +24,7 @@ impl DataService {
             Some(roots) => {
                 let stored = match self.roots(&roots).await {
                     Ok(stored) => stored,
-                    Err(error) => return Reply::refused(error.refusal(), error.to_string()),
+                    Err(error) => return replica_error_reply(&error),
                 };
                 answer_roots(&roots, self.node().replica.first_hour(), |partition| stored.get(&partition).copied())
             }
@@ -39,32 +38,35 @@ impl DataService {
             // The peer will retry.
             return Ok(BTreeMap::new());
         }
+
         let partitions: Vec<PartitionId> = request.roots.iter().map(|(partition, _)| *partition).collect();
         let trees = self.node().replica.trees(&partitions, &request.terms).await?;
         Ok(trees.into_iter().map(|(partition, tree)| (partition, tree.root())).collect())
     }
 
     pub(super) async fn serve_descend(&self, request: &Descend) -> Reply {
-        let respond = |answers: &Answers| Reply::new(ReplyBody::Descended(Descended::from(answers)));
-        let Some(request) = request.read() else { return respond(&Answers::Malformed) };
-        let mut answering = match MerkleResponder::new(&request, self.node().replica.first_hour()) {
-            Ok(answering) => answering,
+        let respond = |reply: &MerkleReply| Reply::new(ReplyBody::Descended(Descended::from(reply)));
+        let Some(request) = request.read() else { return respond(&MerkleReply::Malformed) };
+        let mut responder = match MerkleResponder::new(&request, self.node().replica.first_hour()) {
+            Ok(responder) => responder,
             Err(reply) => return respond(&reply),
         };
-        while let Some(wanted) = answering.next_read() {
+
+        while let Some(wanted) = responder.next_read() {
             let partition = wanted.partition;
-            let read: Option<MerkleReadResult> = match self.node().replica.merkle_scan(wanted, &request.terms).await {
+            let read = match self.node().replica.merkle_scan(wanted, &request.terms).await {
                 Ok(read) => read,
                 Err(error @ (ReplicaError::Stopping | ReplicaError::Overloaded)) => {
-                    return Reply::refused(error.refusal(), error.to_string());
+                    return replica_error_reply(&error);
                 }
                 Err(error) => {
                     warn!(%partition, fault = %error, "cannot read a partition for anti-entropy; skipping it");
                     None
                 }
             };
-            answering.read(read.as_ref());
+            responder.read(read.as_ref());
         }
-        respond(&answering.reply())
+
+        respond(&responder.reply())
     }
 }

@@ -51,13 +51,15 @@ impl Service for DataService {
         Box::pin(async move {
             // If the sender has a newer layout, fetch it first.
             this.node().layout_manager.catch_up_with_sender(&from, header.newest_layout).await;
+
             // Register as in flight before reading the layouts; see `InFlightOps`.
-            let _guard = matches!(body, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)))
-                .then(|| this.node().layout_manager.in_flight().take());
+            let is_write = matches!(body, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)));
+            let _guard = if is_write { Some(this.node().layout_manager.in_flight().take()) } else { None };
             let snapshot = match this.coordinator.check_sender(&from) {
                 Ok(snapshot) => snapshot,
                 Err(refused) => return refusal_reply(refused),
             };
+
             let counted = header.counted_layouts();
             let named = RequestLayouts { sender: from.store, newest: header.newest_layout, counted: &counted };
             match body {

@@ -6,15 +6,15 @@ use bytes::Bytes;
 
 use super::DataService;
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::coordinator::state::Inner;
 use crate::dynamo::coordinator::validation::{malformed, replica_error_reply};
+use crate::dynamo::peers::target_of;
 use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
 use crate::platform::transport::messages::layouts::{Digests, ListDigests, WireKeyDigest};
-use crate::platform::transport::messages::{
-    BarrierReply, BarrierRequest, Fetch, Page, PageEntry, Reply, ReplyBody, Target,
-};
+use crate::platform::transport::messages::{BarrierReply, BarrierRequest, Fetch, Page, PageEntry, Reply, ReplyBody};
 use crate::protocol::gc::GcStateTransfer;
 use crate::protocol::ring::holders::partition_owners;
-use crate::protocol::types::{Digest, PartitionId, StoreId};
+use crate::protocol::types::{Digest, PartitionId};
 
 const MAX_PAGE_BYTES: u32 = 4 << 20;
 
@@ -27,8 +27,10 @@ impl DataService {
         let in_flight = self.node().layout_manager.in_flight();
         let partition = PartitionId(settle.partition);
         let until = if settle.until == 0 { in_flight.latest_sequence(partition) } else { settle.until };
+
         // Leave time for the reply to reach the caller.
         let counted = env.timeout(budget / 2, in_flight.wait_for_quorums(partition, until)).await;
+
         Reply::new(ReplyBody::Settled(BarrierReply { counting: counted.is_err(), until }))
     }
 
@@ -38,34 +40,32 @@ impl DataService {
         let acked = snapshot.view().own().ack;
         let max = fetch.max_bytes.min(MAX_PAGE_BYTES) as usize;
         let inventory = match Inventory::decode(&fetch.held) {
-            Ok(stored) => stored,
-            Err(none) => return malformed(none.to_string()),
+            Ok(inventory) => inventory,
+            Err(error) => return malformed(error.to_string()),
         };
         if fetch.partition >= snapshot.newest().grid().q() {
             return malformed("the request names a partition that does not exist");
         }
         let partition = PartitionId(fetch.partition);
         let replica = &self.node().replica;
+
         // Take the epoch and GC state before reading the page, so that a concurrent seal causes the page to be
         // rejected.
         let epoch = replica.epoch(partition).0;
-        let gc_state = fetch.after.is_empty().then(|| self.gc_state_to_send(snapshot, partition));
-        let lesson = gc_state.flatten().map(|transfer| transfer.encode());
+        let gc_state = if fetch.after.is_empty() { self.gc_state_to_send(snapshot, partition) } else { None };
+        let lesson = gc_state.map(|transfer| transfer.encode());
         let was_synced = replica.counts_toward_quorum(partition);
+
         let page = match replica.page(partition, fetch.after, max, inventory).await {
             Ok(page) => page,
             Err(error) => return replica_error_reply(&error),
         };
+
         let sealed = replica.sealed(partition).0;
         // A gainer may have no other source, so it must wait until this copy has every write that it acknowledged.
         let acked = if was_synced && replica.counts_toward_quorum(partition) { acked } else { 0 };
-        let target = |stored: &Bytes| {
-            name_of(stored).map(|(id, generation)| Target {
-                bucket: id.bucket.as_str().to_owned(),
-                generation,
-                key: id.key.as_bytes().clone(),
-            })
-        };
+
+        let target = |stored: &Bytes| name_of(stored).map(|(id, generation)| target_of(&id, generation));
         let entries = page
             .entries
             .iter()
@@ -83,39 +83,39 @@ impl DataService {
 
     /// Returns a partition's GC state. A sealed round is finished first, unless that needs an owner that is down.
     fn gc_state_to_send(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> Option<GcStateTransfer> {
-        let up = self.node().peers.up();
-        let is_down = |store: StoreId| {
-            store != snapshot.me && !up.is_up(store) && !snapshot.chain.removed_stores().contains(&store)
-        };
+        let Inner { peers, replica, .. } = self.node();
+        let up = peers.up();
+        let is_down = |store| store != snapshot.me && !up.is_up(store) && !snapshot.is_removed(store);
         let is_blocked = || partition_owners(&snapshot.chain.live()[0], partition).into_iter().any(is_down);
-        let replica = &self.node().replica;
-        replica
-            .export_gc_state(partition)
-            .or_else(|| is_blocked().then(|| replica.export_unfinished_gc_state(partition))?)
+
+        match replica.export_gc_state(partition) {
+            None if is_blocked() => replica.export_unfinished_gc_state(partition),
+            state => state,
+        }
     }
 
     pub(super) async fn serve_digests(&self, list: ListDigests) -> Reply {
         let max = list.most.clamp(1, MAX_DIGESTS_PER_PAGE) as usize;
         let partition = PartitionId(list.partition);
         let listed = self.node().replica.digests(partition, list.after, list.to, max).await;
+
         // A copy that needs recovery must not confirm the caller's data: the caller could delete the last good copy.
         let health = self.node().replica.health();
         if !health.is_synced(partition) {
             return replica_error_reply(&ReplicaError::Syncing);
         }
-        match listed {
-            Ok(mut page) => {
-                page.entries.retain(|(stored, _)| !health.is_quarantined(stored));
-                let to_wire = |(stored, digest): (Bytes, Digest)| WireKeyDigest {
-                    stored,
-                    digest: Bytes::copy_from_slice(&digest.0),
-                };
-                Reply::new(ReplyBody::Digests(Digests {
-                    entries: page.entries.into_iter().map(to_wire).collect(),
-                    next: page.next,
-                }))
-            }
-            Err(error) => replica_error_reply(&error),
-        }
+
+        let mut page = match listed {
+            Ok(page) => page,
+            Err(error) => return replica_error_reply(&error),
+        };
+
+        page.entries.retain(|(stored, _)| !health.is_quarantined(stored));
+        let to_wire =
+            |(stored, digest): (Bytes, Digest)| WireKeyDigest { stored, digest: Bytes::copy_from_slice(&digest.0) };
+        Reply::new(ReplyBody::Digests(Digests {
+            entries: page.entries.into_iter().map(to_wire).collect(),
+            next: page.next,
+        }))
     }
 }

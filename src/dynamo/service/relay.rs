@@ -23,6 +23,7 @@ impl DataService {
 
     async fn serve_relayed_write(self, caller: Caller, message: RelayedWrite) -> RelayedWriteReply {
         let Some(record) = self.share_or_fetch(&message).await else { return RelayedWriteReply { reply: None } };
+
         let header = RequestHeader {
             newest_layout: caller.newest_layout,
             counted: message.layout,
@@ -31,6 +32,7 @@ impl DataService {
             trace: caller.trace,
         };
         let request = header.into_request(RequestBody::Write(Write { record, ..message.write }));
+
         let reply = self.serve(caller.hello, request).await;
         RelayedWriteReply { reply: Some(reply) }
     }
@@ -56,6 +58,7 @@ impl DataService {
 
     async fn serve_relay_fetch(self, caller: Caller, fetch: FetchRelayed) -> FetchRelayedReply {
         let Some(digest) = parse_digest(&fetch.digest) else { return FetchRelayedReply { record: None } };
+
         let env = &self.node().env;
         let arrival = self.node().relay_buffer.lock().fetch(env.clock.now(), digest);
         let record = env.timeout(MAX_FETCH_WAIT.min(caller.budget), arrival).await;

@@ -26,26 +26,28 @@ impl DataService {
             Err(refused) => return refusal_reply(refused),
         };
         let partition = found.place.partition;
+
         // Order matters: take the epoch before reading the record, and the sealed epoch after.
         let epoch = self.node().replica.epoch(partition).0;
-        let expected = read
-            .have
-            .as_deref()
-            .and_then(Digest::from_slice)
-            .filter(|_| !self.node().env.buggify.at(rare_paths::IGNORE_MATCHING_DIGEST));
-        let found = if is_for_recovery && named.newest < snapshot.newest().version() {
+        let mut expected = read.have.as_deref().and_then(Digest::from_slice);
+        if expected.is_some() && self.node().env.buggify.at(rare_paths::IGNORE_MATCHING_DIGEST) {
+            expected = None;
+        }
+
+        let loaded = if is_for_recovery && named.newest < snapshot.newest().version() {
             return self.coordinator.layout_refusal_reply(snapshot.view().reject_outdated());
         } else if is_for_recovery {
             // Recovery reads do not count towards a quorum, so any local copy is useful.
             self.node().replica.read_for_recovery(found.place).await.map(DigestRead::Loaded)
         } else {
-            match (snapshot.validate_read(named, found.place.partition, &found.id.bucket), expected) {
+            match (snapshot.validate_read(named, partition, &found.id.bucket), expected) {
                 (Ok(_), Some(digest)) => self.node().replica.read_unless_digest(found.place, digest).await,
                 (Ok(_), None) => self.node().replica.read(found.place).await.map(DigestRead::Loaded),
                 (Err(refusal), _) => return self.coordinator.layout_refusal_reply(refusal),
             }
         };
-        let (stored, record) = match found {
+
+        let (stored, record) = match loaded {
             Err(error) => return replica_error_reply(&error),
             Ok(DigestRead::Matches) => (CopyStatus::Same, None),
             Ok(DigestRead::Loaded(None)) => (CopyStatus::Nothing, None),
@@ -56,6 +58,7 @@ impl DataService {
             }
             Ok(DigestRead::Loaded(Some(record))) => (CopyStatus::Object, Some(record)),
         };
+
         let sealed = self.node().replica.sealed(partition).0;
         Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed }))
     }
@@ -74,6 +77,7 @@ impl DataService {
             Ok(layouts) => layouts,
             Err(refusal) => return self.coordinator.layout_refusal_reply(refusal),
         };
+
         let request = MergeRequest {
             place: found.place,
             record: write.record,
@@ -84,14 +88,16 @@ impl DataService {
             epoch: Epoch(write.epoch),
         };
         let merged = self.node().replica.merge_and_compare(request).await;
+
         let env = &self.node().env;
         if env.buggify.at(rare_paths::LATE_ACK) {
             env.clock.sleep(Duration::from_micros(env.entropy.below(2_000_000))).await;
         }
+
         match merged {
             Ok(stored) => {
                 let ack = WriteAck { flushed: stored.flushed, layouts }.with_unseen(stored.has_unseen && !write.repair);
-                acknowledge(self, snapshot, &found.id.bucket, ack).await
+                self.acknowledge(snapshot, &found.id.bucket, ack).await
             }
             Err(error) => replica_error_reply(&error),
         }
@@ -113,13 +119,21 @@ impl DataService {
             Ok(layouts) => layouts,
             Err(refusal) => return self.coordinator.layout_refusal_reply(refusal),
         };
+
         let StoreHintRequest { record, epoch, sealed, flush, .. } = keep;
-        let place = found.place;
-        let rules = found.rules;
-        let sealed = Epoch(sealed);
-        let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
+        let request = ValueHintRequest {
+            place: found.place,
+            owner,
+            record,
+            epoch,
+            sealed: Epoch(sealed),
+            rules: found.rules,
+            flush,
+            since: None,
+        };
+
         match self.node().replica.store_value_hint(request).await {
-            Ok(flushed) => acknowledge(self, snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
+            Ok(flushed) => self.acknowledge(snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
             Err(error) => replica_error_reply(&error),
         }
     }
@@ -130,6 +144,7 @@ impl DataService {
             Ok(found) => found,
             Err(refused) => return refusal_reply(refused),
         };
+
         let (stored, record, epoch) = match self.node().replica.read_value_hints(found.place, found.rules).await {
             Err(error) => return replica_error_reply(&error),
             Ok(None) => (CopyStatus::Nothing, None, u64::MAX),
@@ -137,14 +152,14 @@ impl DataService {
         };
         Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed: 0 }))
     }
-}
 
-/// Acknowledges a stored write or hint, once it has passed the bucket's write fences.
-async fn acknowledge(service: &DataService, snapshot: &LayoutSnapshot, bucket: &Bucket, ack: WriteAck) -> Reply {
-    let inner = service.node();
-    let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
-    match WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await {
-        Ok(()) => Reply::new(ReplyBody::Written(ack)),
-        Err(fenced) => Reply::refused(RefusalCode::Layout, fenced.to_string()),
+    /// Acknowledges a stored write or hint, once it has passed the bucket's write fences.
+    async fn acknowledge(&self, snapshot: &LayoutSnapshot, bucket: &Bucket, ack: WriteAck) -> Reply {
+        let inner = self.node();
+        let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
+        match WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await {
+            Ok(()) => Reply::new(ReplyBody::Written(ack)),
+            Err(fenced) => Reply::refused(RefusalCode::Layout, fenced.to_string()),
+        }
     }
 }

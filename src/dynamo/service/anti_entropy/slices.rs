@@ -53,10 +53,14 @@ impl SliceServer {
             Ok(responder) => responder,
             Err(reply) => return compared(&reply),
         };
+
         let slice = self.slice(peer, &range, &request.terms).await?;
-        if let Some(last) = slice.range().through.clone().filter(|_| *slice.range() != range) {
-            return Ok(SliceOutcome::EndAt(last));
+        if *slice.range() != range
+            && let Some(last) = &slice.range().through
+        {
+            return Ok(SliceOutcome::EndAt(last.clone()));
         }
+
         while let Some(plan) = responder.next_read() {
             responder.read(slice.read(&plan).as_ref());
         }
@@ -74,6 +78,7 @@ impl SliceServer {
         if let Some(slice) = latest.filter(|slice| slice.params() == params && slice.range() == range) {
             return Ok(slice);
         }
+
         let slice = Arc::new(self.replica.read_slice(range, params, SliceBudget::RESPONDER).await?);
         self.keep(peer, &slice);
         Ok(slice)
@@ -88,6 +93,7 @@ impl SliceServer {
                 kept.pop_front();
             }
         }
+
         let expiry = self.env.clock.sleep(KEEP_FOR);
         let kept = Arc::clone(&self.kept);
         let expired: Weak<Slice> = Arc::downgrade(slice);
