@@ -22,7 +22,7 @@ use futures_util::StreamExt;
 use tokio::sync::{Mutex as Turn, MutexGuard as TurnGuard};
 use tracing::{debug, info, warn};
 
-use super::error::RepairError;
+use super::error::{RepairError, accepted};
 use super::gc::Reaper;
 use super::marks::Marks;
 use super::pacer::Priority;
@@ -30,20 +30,18 @@ use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
-use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MAX_RECENT_AGE, MergeCause, Place, Replica, ReplicaError, name_of};
+use crate::dynamo::cluster::{InFlightGuard, LayoutManager, LayoutSnapshot, NodeContext};
+use crate::dynamo::peers::{Peers, Rank, target_of};
+use crate::dynamo::replica::{MAX_RECENT_AGE, MergeCause, Place, Replica, name_of};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend};
-use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target, Write};
+use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Write};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::gc::Epoch;
-use crate::protocol::merkle::{
-    CompareParams, Difference, Exchange, FingerprintWidth, MerkleReadResult as Surveyed, Root, Roots, RootsReply, Walk,
-};
+use crate::protocol::merkle::{CompareParams, Difference, Exchange, FingerprintWidth, Root, Roots, RootsReply, Walk};
 use crate::protocol::ring::live::{replicas_of, settings_of};
 use crate::protocol::ring::sync::placements;
 use crate::protocol::ring::{BucketSettings, Layout};
@@ -57,8 +55,6 @@ const MAX_CONCURRENT_EXCHANGES: usize = 16;
 const TRIES: u32 = 3;
 /// Interval between checks for due comparisons.
 const TICK: Duration = Duration::from_secs(1);
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
-const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Partitions compared per request. Reduced after failures, down to [`MIN_PARTITIONS`].
 const PARTITIONS: usize = 128;
 const MIN_PARTITIONS: usize = 4;
@@ -122,11 +118,16 @@ impl Scope {
         name_of(stored).is_some_and(|(id, _)| id.bucket == *bucket)
     }
 
-    /// Restricts two members' shared partitions to this scope.
-    fn restrict(&self, layout: &Layout, shared: SharedPartitions) -> SharedPartitions {
+    fn peers(&self, snapshot: &LayoutSnapshot) -> impl Iterator<Item = StoreId> {
+        other_members(snapshot).filter(|peer| !self.once || snapshot.me < *peer)
+    }
+
+    /// Returns the partitions in this scope that this node shares with `peer`.
+    fn shared_with(&self, snapshot: &LayoutSnapshot, peer: StoreId) -> SharedPartitions {
+        let layout = snapshot.newest();
         let class = self.bucket.as_ref().map(|bucket| layout.class_of(layout.settings(bucket)));
         let mut requested = SharedPartitions::new();
-        for (mut classes, mut partitions) in shared {
+        for (mut classes, mut partitions) in shared_partitions(layout, snapshot.me, peer) {
             classes.retain(|candidate| class.is_none_or(|class| class == *candidate));
             partitions.retain(|partition| self.partition.is_none_or(|only| only == *partition));
             if !classes.is_empty() && !partitions.is_empty() {
@@ -258,15 +259,17 @@ impl AntiEntropy {
         let mut next_release = clock.now();
         loop {
             let triggered = worker.wait_for_next_run(&mut signal, TICK).await;
-            let Some(snapshot) = self.member_layouts() else { continue };
+            let Some(snapshot) = self.inner.layout_manager.member_snapshot() else { continue };
             if triggered {
                 self.repair(Scope::default()).await;
             }
+
             self.repair_marked_partition(&snapshot).await;
             if clock.now() >= next_release {
                 Box::pin(expiry_holds::release(&self, &snapshot)).await;
                 next_release = clock.now() + RETRY;
             }
+
             for peer in self.healthy_first(self.due_now(&snapshot)) {
                 let (done, _) = self.round(peer, &Scope::default(), None, &|_| {}).await;
                 if done.keys > 0 {
@@ -289,13 +292,17 @@ impl AntiEntropy {
         let up = self.inner.peers.up();
         let now = self.inner.env.clock.now();
         let marked = self.inner.marks.lock().due_partitions(&self.inner.replica.hints().marked(), now);
-        let mut marked = marked.into_iter();
-        let all_up = |partition: PartitionId| {
-            let mut owners = replicas_of(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
-            owners.all(|owner| owner == snapshot.me || up.is_up(owner))
+
+        let all_up = |partition| {
+            replicas_of(snapshot.newest(), partition, None)
+                .stores()
+                .all(|owner| owner == snapshot.me || up.is_up(owner))
         };
-        let is_due = |partition: PartitionId| all_up(partition) && snapshot.chain.is_stable(partition);
-        let Some((partition, mark_count)) = marked.find(|(partition, _)| is_due(*partition)) else { return };
+        let is_due = |partition| all_up(partition) && snapshot.chain.is_stable(partition);
+        let Some((partition, mark_count)) = marked.into_iter().find(|(partition, _)| is_due(*partition)) else {
+            return;
+        };
+
         self.inner.marks.lock().compared(partition);
         let done = self.repair(Scope { partition: Some(partition), ..Scope::default() }).await;
         if done.unfinished == 0
@@ -317,13 +324,11 @@ impl AntiEntropy {
 
     /// Like [`AntiEntropy::repair`], but reports progress to a callback and also returns the last error.
     pub async fn repair_with_progress(&self, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
+        let Some(snapshot) = self.inner.layout_manager.member_snapshot() else { return not_in_cluster() };
+
         let mut done = Repaired::default();
         let mut reason = None;
-        let Some(snapshot) = self.member_layouts() else {
-            return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
-        };
-        let peers = self.healthy_first(self.peers_in_scope(&snapshot, scope).collect());
-        for peer in peers {
+        for peer in self.healthy_first(scope.peers(&snapshot).collect()) {
             let before = done;
             let so_far = |round: &Repaired| {
                 let mut sum = before;
@@ -341,20 +346,9 @@ impl AntiEntropy {
     /// member.
     #[must_use]
     pub fn pairs(&self, scope: &Scope) -> Option<u64> {
-        let snapshot = self.member_layouts()?;
-        let partitions_for = |peer| {
-            scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer)).into_values()
-        };
-        Some(
-            self.peers_in_scope(&snapshot, scope)
-                .flat_map(partitions_for)
-                .map(|partitions| partitions.len() as u64)
-                .sum(),
-        )
-    }
-
-    fn peers_in_scope<'a>(&self, snapshot: &'a LayoutSnapshot, scope: &'a Scope) -> impl Iterator<Item = StoreId> + 'a {
-        other_members(snapshot).filter(|peer| !scope.once || snapshot.me < *peer)
+        let snapshot = self.inner.layout_manager.member_snapshot()?;
+        let shared = scope.peers(&snapshot).flat_map(|peer| scope.shared_with(&snapshot, peer).into_values());
+        Some(shared.map(|partitions| partitions.len() as u64).sum())
     }
 
     /// Moves degraded peers to the end, so that they do not delay the rounds with the others.
@@ -364,11 +358,6 @@ impl AntiEntropy {
         peers
     }
 
-    /// Returns the layout state if this node is a member.
-    fn member_layouts(&self) -> Option<Arc<LayoutSnapshot>> {
-        self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member())
-    }
-
     /// Returns the peers due for a comparison, and schedules their next one.
     fn due_now(&self, snapshot: &LayoutSnapshot) -> Vec<StoreId> {
         let Inner { env, peers, interval, .. } = &*self.inner;
@@ -376,9 +365,11 @@ impl AntiEntropy {
         let now = env.clock.now();
         let up = peers.up();
         let within = |time: Duration| Duration::from_micros(env.entropy.below(time.as_micros() as u64 + 1));
+
         let mine: BTreeSet<StoreId> = other_members(snapshot).filter(|peer| snapshot.me < *peer).collect();
         let mut all = self.inner.due.lock();
         all.retain(|peer, _| mine.contains(peer));
+
         let mut due = Vec::new();
         let timeout = MAX_HINT_WAIT.min(interval / 2);
         let owed = peers.has_incoming_hints();
@@ -392,9 +383,11 @@ impl AntiEntropy {
                 let since = *schedule.postponed_since.get_or_insert(now);
                 schedule.at = if now < since + timeout { soon } else { schedule.at.min(soon) };
             }
+
             schedule.up_since = up_since;
             // The interval may have been shortened since this was scheduled.
             schedule.at = schedule.at.min(now + interval);
+
             if up_since.is_some() && schedule.at <= now {
                 let missing = owed
                     || up.get(peer).is_some_and(|status| status.flags().catching_up)
@@ -420,50 +413,47 @@ impl AntiEntropy {
         mut only: Option<&mut BTreeSet<PartitionId>>,
         on_progress: ProgressFn<'_>,
     ) -> (Repaired, Option<String>) {
-        let mut permit = RoundPermit::acquire(&self.inner).await;
-        let mut done = Repaired::default();
+        let permit = RoundPermit::acquire(&self.inner).await;
+        let Some(snapshot) = self.inner.layout_manager.member_snapshot() else { return not_in_cluster() };
+        let mut comparison =
+            Comparison { worker: self, permit, snapshot: &snapshot, peer, scope, done: Repaired::default() };
         let mut last_error = None;
-        let Some(snapshot) = self.member_layouts() else {
-            return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
-        };
         let _run = self.inner.worker.begin();
-        for (classes, mut partitions) in
-            scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer))
-        {
+
+        for (classes, mut partitions) in scope.shared_with(&snapshot, peer) {
             partitions.retain(|partition| only.as_ref().is_none_or(|only| only.contains(partition)));
             let (moving, mut unfinished): (BTreeSet<PartitionId>, BTreeSet<PartitionId>) =
                 partitions.iter().partition(|partition| is_moving(&snapshot, **partition, &classes));
-            let failed_before = done.failed;
             if !moving.is_empty() {
-                done.unfinished += moving.len() as u64;
+                comparison.done.unfinished += moving.len() as u64;
                 last_error = Some(RepairError::LayoutChanging.to_string());
             }
+
             // Finish sealed GC rounds first, or tombstones that the peers have dropped would show as differences.
             for partition in self.inner.replica.unfinished_rounds() {
                 if unfinished.contains(&partition) {
                     self.inner.reaper.finish(&snapshot, partition).await;
                 }
             }
-            if let Err(reason) = self
-                .compare(&mut permit, &snapshot, peer, classes, scope, &mut unfinished, &mut done, on_progress)
-                .await
-            {
+
+            let failed_before = comparison.done.failed;
+            if let Err(reason) = comparison.compare(classes, &mut unfinished, on_progress).await {
                 debug!(%peer, why = %reason, "an anti-entropy comparison ended early");
                 let reason = format!("cannot compare with {}: {reason}", snapshot.chain.name(peer));
                 self.inner.worker.record_error(reason.clone());
                 last_error = Some(reason);
             }
-            done.unfinished += unfinished.len() as u64;
+            comparison.done.unfinished += unfinished.len() as u64;
+
             if let Some(only) = &mut only {
-                let may_differ = |partition| {
-                    done.failed > failed_before || moving.contains(partition) || unfinished.contains(partition)
-                };
-                partitions
-                    .iter()
-                    .filter(|partition| may_differ(*partition))
-                    .for_each(|partition| _ = only.remove(partition));
+                let has_failed = comparison.done.failed > failed_before;
+                only.retain(|at| {
+                    !(moving.contains(at) || unfinished.contains(at) || has_failed && partitions.contains(at))
+                });
             }
         }
+
+        let done = comparison.done;
         let metrics = &self.inner.metrics.repair;
         metrics.rounds.inc();
         metrics.compared.inc_by(done.compared);
@@ -473,43 +463,56 @@ impl AntiEntropy {
         (done, last_error)
     }
 
+    /// Fails unless the layout that the comparison began under is still the newest.
+    fn check_layout_unchanged(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
+        let is_newest = self.inner.layout_manager.newest_version() == snapshot.newest().version();
+        if is_newest { Ok(()) } else { Err(RepairError::LayoutChanging) }
+    }
+}
+
+/// One round's comparison with a peer, and its statistics so far.
+struct Comparison<'a> {
+    worker: &'a AntiEntropy,
+    permit: RoundPermit<'a>,
+    snapshot: &'a LayoutSnapshot,
+    peer: StoreId,
+    scope: &'a Scope,
+    done: Repaired,
+}
+
+impl Comparison<'_> {
     /// Compares and repairs the partitions in `unfinished` for `classes`, removing each from the set once done.
-    #[allow(clippy::too_many_arguments, reason = "the comparison's inputs and progress outputs")]
     async fn compare(
-        &self,
-        permit: &mut RoundPermit<'_>,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
+        &mut self,
         classes: Vec<u16>,
-        scope: &Scope,
         unfinished: &mut BTreeSet<PartitionId>,
-        done: &mut Repaired,
         on_progress: ProgressFn<'_>,
     ) -> Result<(), RepairError> {
-        let Inner { env, replica, .. } = &*self.inner;
-        let width = if scope.dry_run { FingerprintWidth::Full } else { FingerprintWidth::Short };
+        let Inner { env, replica, worker, .. } = &*self.worker.inner;
+        let width = if self.scope.dry_run { FingerprintWidth::Full } else { FingerprintWidth::Short };
         let mut params = CompareParams { salt: env.entropy.u64(), width, first: replica.first_hour(), classes };
         let partitions: Vec<PartitionId> = unfinished.iter().copied().collect();
         let mut at_once = PARTITIONS;
+
         for some in partitions.chunks(PARTITIONS) {
-            self.inner.worker.progress((partitions.len() - unfinished.len()) as u64, partitions.len() as u64);
-            permit.next_step().await;
-            let (same, differ) = self.compare_roots(snapshot, peer, &mut params, some).await?;
-            done.compared += (same.len() + differ.len()) as u64;
-            done.differed += differ.len() as u64;
+            worker.progress((partitions.len() - unfinished.len()) as u64, partitions.len() as u64);
+            self.permit.next_step().await;
+
+            let (same, differ) = self.compare_roots(&mut params, some).await?;
+            self.done.compared += (same.len() + differ.len()) as u64;
+            self.done.differed += differ.len() as u64;
             unfinished.retain(|partition| !same.contains(partition));
-            on_progress(done);
+            on_progress(&self.done);
+
             let mut left = &differ[..];
             while !left.is_empty() {
                 let (batch, later) = left.split_at(at_once.min(left.len()));
                 let mut walk = Walk::new(params.clone(), batch.iter().copied());
-                match self.walk(permit, snapshot, peer, &mut walk, scope, done).await {
+                match self.walk(&mut walk).await {
                     Ok(()) => {
-                        on_progress(done);
-                        let ended = |partition: &PartitionId| {
-                            batch.contains(partition) && !walk.unfinished().contains(partition)
-                        };
-                        unfinished.retain(|partition| !ended(partition));
+                        on_progress(&self.done);
+                        unfinished
+                            .retain(|partition| !batch.contains(partition) || walk.unfinished().contains(partition));
                         left = later;
                     }
                     // The request may have timed out because it covered too many partitions.
@@ -525,56 +528,44 @@ impl AntiEntropy {
     /// compare.
     async fn compare_roots(
         &self,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
         params: &mut CompareParams,
         partitions: &[PartitionId],
     ) -> Result<(Vec<PartitionId>, Vec<PartitionId>), RepairError> {
-        let mut same = Vec::new();
-        let mut differ = Vec::new();
+        let replica = &self.worker.inner.replica;
         for _ in 0..TRIES {
             // Unsynced partitions are omitted; recovery handles them first.
-            let trees = self.retry_if_overloaded(|| self.inner.replica.trees(partitions, params)).await?;
+            let trees = replica.retry_if_overloaded(|| replica.trees(partitions, params)).await?;
             let roots: Vec<(PartitionId, Root)> = trees.iter().map(|(at, tree)| (*at, tree.root())).collect();
-            let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok((same, differ)) };
+            let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok(Default::default()) };
+
             let body = RequestBody::CompareRoots(CompareRoots::from(&request));
-            let ReplyBody::RootsCompared(reply) = self.call_peer(snapshot, peer, body).await? else {
+            let ReplyBody::RootsCompared(reply) = self.call_peer(body).await? else {
                 return Err(RepairError::UnexpectedReply);
             };
+
             match reply.read() {
                 // The peer has entered a later expiry hour, which changes the roots. Retry with its hour.
                 Some(RootsReply::Later(first)) if first > params.first => params.first = first,
-                Some(RootsReply::Compared { differ: theirs, cannot }) => {
+                Some(RootsReply::Compared { differ, cannot }) => {
                     let compared = roots.into_iter().map(|(partition, _)| partition).filter(|at| !cannot.contains(at));
-                    (differ, same) = compared.partition(|partition| theirs.contains(partition));
-                    return Ok((same, differ));
+                    return Ok(compared.partition(|partition| !differ.contains(partition)));
                 }
-                _ => return Err(RepairError::InvalidReply("malformed Merkle root comparison".into())),
+                _ => return Err(invalid_reply("malformed Merkle root comparison")),
             }
         }
         Err(RepairError::ExpiryHourMismatch)
     }
 
-    async fn walk(
-        &self,
-        permit: &mut RoundPermit<'_>,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
-        walk: &mut Walk,
-        scope: &Scope,
-        done: &mut Repaired,
-    ) -> Result<(), RepairError> {
-        let Inner { replica, .. } = &*self.inner;
+    /// Descends the trees whose roots differ, and repairs the keys that it finds.
+    async fn walk(&mut self, walk: &mut Walk) -> Result<(), RepairError> {
+        let replica = &self.worker.inner.replica;
         walk.stop_at_leaves();
         loop {
-            permit.next_step().await;
-            self.check_layout_unchanged(snapshot)?;
+            self.next_step().await?;
             let wanted = walk.next_reads(replica.first_hour());
             if wanted.is_empty() {
                 let leaves = walk.take_leaves();
-                let params = walk.params();
-                let comparison = slices::Comparison { worker: self, snapshot, peer, params, scope };
-                match comparison.run(permit, leaves.clone(), done).await? {
+                match self.compare_slices(walk.params(), leaves.clone()).await? {
                     slices::Ending::Compared { unfinished } => {
                         walk.mark_unfinished(&unfinished);
                         return Ok(());
@@ -584,12 +575,12 @@ impl AntiEntropy {
                 }
                 continue;
             }
-            let mut read: BTreeMap<PartitionId, Surveyed> = BTreeMap::new();
+
+            let mut read = BTreeMap::new();
             for item in wanted {
                 let partition = item.partition;
-                match self.retry_if_overloaded(|| replica.merkle_scan(item.clone(), walk.params())).await {
-                    Ok(Some(found)) => drop(read.insert(partition, found)),
-                    Ok(None) => {}
+                match replica.retry_if_overloaded(|| replica.merkle_scan(item.clone(), walk.params())).await {
+                    Ok(found) => read.extend(found.map(|found| (partition, found))),
                     // Continue with the other partitions; this one stays unfinished.
                     Err(reason) => {
                         warn!(%partition, why = %reason, "cannot read local data; anti-entropy skips this partition")
@@ -598,37 +589,38 @@ impl AntiEntropy {
             }
             let Some(request) = walk.build_request(&read) else { continue };
             drop(read);
-            let ReplyBody::Descended(reply) =
-                self.call_peer(snapshot, peer, RequestBody::Descend(Descend::from(&request))).await?
+
+            let ReplyBody::Descended(reply) = self.call_peer(RequestBody::Descend(Descend::from(&request))).await?
             else {
                 return Err(RepairError::UnexpectedReply);
             };
-            let reply = reply.read().ok_or_else(|| RepairError::InvalidReply("malformed Merkle tree nodes".into()))?;
-            let mut found = walk.handle_reply(reply).map_err(|error| RepairError::InvalidReply(error.to_string()))?;
-            found.retain(|difference| scope.includes_key(&difference.stored));
-            done.keys += found.len() as u64;
-            if !scope.dry_run {
-                self.exchange_all(snapshot, peer, found, done).await;
+            let reply = reply.read().ok_or_else(|| invalid_reply("malformed Merkle tree nodes"))?;
+            let mut found = walk.handle_reply(reply).map_err(invalid_reply)?;
+
+            self.count_differences(&mut found);
+            if !self.scope.dry_run {
+                self.exchange_all(found).await;
             }
         }
     }
 
-    /// Fails unless the layout that the comparison began under is still the newest.
-    fn check_layout_unchanged(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
-        let newest = self.member_layouts().map(|layouts| layouts.newest().version());
-        if newest == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
+    async fn next_step(&mut self) -> Result<(), RepairError> {
+        self.permit.next_step().await;
+        self.worker.check_layout_unchanged(self.snapshot)
     }
 
-    async fn exchange_all(
-        &self,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
-        found: Vec<Difference>,
-        done: &mut Repaired,
-    ) {
+    /// Drops the differences that are out of scope, and counts the others.
+    fn count_differences(&mut self, found: &mut Vec<Difference>) {
+        found.retain(|difference| self.scope.includes_key(&difference.stored));
+        self.done.keys += found.len() as u64;
+    }
+
+    async fn exchange_all(&mut self, found: Vec<Difference>) {
         let partitions: BTreeSet<PartitionId> = found.iter().map(|difference| difference.partition).collect();
-        join_all(partitions.into_iter().map(|partition| self.exchange_gc_epochs(snapshot, peer, partition))).await;
-        let exchanges = found.into_iter().map(|difference| self.exchange(snapshot, peer, difference));
+        join_all(partitions.into_iter().map(|partition| self.exchange_gc_epochs(partition))).await;
+
+        let mut done = self.done;
+        let exchanges = found.into_iter().map(|difference| self.exchange(difference));
         let mut running = futures_util::stream::iter(exchanges).buffer_unordered(MAX_CONCURRENT_EXCHANGES);
         while let Some(exchanged) = running.next().await {
             match exchanged {
@@ -639,19 +631,21 @@ impl AntiEntropy {
                 }
                 Err(reason) => {
                     done.failed += 1;
-                    self.inner.metrics.repair.failures.inc();
-                    debug!(%peer, why = %reason, "anti-entropy could not repair a key");
+                    self.worker.inner.metrics.repair.failures.inc();
+                    debug!(peer = %self.peer, why = %reason, "anti-entropy could not repair a key");
                 }
             }
         }
+        drop(running);
+        self.done = done;
     }
 
     /// Exchanges sealed GC epochs with the peer, so that a rolled-back replica resyncs instead of spreading deleted
     /// data.
-    async fn exchange_gc_epochs(&self, snapshot: &LayoutSnapshot, peer: StoreId, partition: PartitionId) {
-        let replica = &self.inner.replica;
+    async fn exchange_gc_epochs(&self, partition: PartitionId) {
+        let replica = &self.worker.inner.replica;
         let request = GcRequest::status_query(partition.0, replica.sealed(partition));
-        if let Ok(ReplyBody::Collected(status)) = self.call_peer(snapshot, peer, RequestBody::Collect(request)).await
+        if let Ok(ReplyBody::Collected(status)) = self.call_peer(RequestBody::Collect(request)).await
             && replica.missed_sealed_epoch(partition, Epoch(status.sealed))
             && let Err(error) = replica.flag_rollback(partition).await
         {
@@ -661,110 +655,92 @@ impl AntiEntropy {
 
     /// Repairs one key on both replicas. Returns the bytes exchanged, or `None` if nothing was needed, for example
     /// after a purge or ownership change.
-    async fn exchange(
-        &self,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
-        difference: Difference,
-    ) -> Result<Option<u64>, RepairError> {
-        let Inner { replica, layout_manager, .. } = &*self.inner;
-        let layout = snapshot.newest();
+    async fn exchange(&self, difference: Difference) -> Result<Option<u64>, RepairError> {
+        let Inner { replica, window, .. } = &*self.worker.inner;
+        let layout = self.snapshot.newest();
         let (id, generation) = name_of(&difference.stored).ok_or(RepairError::MalformedKey)?;
         let place = Place::of(layout.grid(), &id, generation);
+        if place.stored != difference.stored || place.partition != difference.partition {
+            return Err(invalid_reply("the key belongs to another partition"));
+        }
+
         let settings = layout.settings(&id.bucket);
         let owns = |store| layout.member_by_store(store).is_some_and(|at| layout.owns(at, place.partition, settings));
-        if place.stored != difference.stored || place.partition != difference.partition {
-            return Err(RepairError::InvalidReply("the key belongs to another partition".into()));
-        }
-        if generation != settings.generation || !owns(snapshot.me) || !owns(peer) {
+        if generation != settings.generation || !owns(self.snapshot.me) || !owns(self.peer) {
             return Ok(None);
         }
-        let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+
+        let target = target_of(&id, generation);
         let mut bytes = None;
         let mut sent = None;
         let mut refused = None;
         // Take the GC epoch before reading the record.
         let epoch = replica.epoch(place.partition).0;
+
         // Send the local copy first. If the peer was merely stale, the following read needs only a digest match.
         if difference.exchange != Exchange::Fetch
-            && let Some(record) = self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?
+            && let Some(record) = replica.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?
         {
-            let size = record.len() as u64;
-            bytes = Some(size);
+            bytes = Some(record.len() as u64);
             sent = Some(Bytes::copy_from_slice(&digest_of_record(&record).0));
-            self.inner.rate.pace(size).await;
-            // Register as in flight before checking the layout, but after the rate limit, because the guard delays
-            // layout acknowledgements.
-            let _guard = layout_manager.in_flight().take();
-            self.check_layout_unchanged(snapshot)?;
+            let _guard = self.begin_write(&record).await?;
             let write = Write { target: target.clone(), record, epoch, flush: false, repair: true };
             // Still fetch the peer's copy if it cannot accept writes.
-            refused = match self.call_peer(snapshot, peer, RequestBody::Write(write)).await {
+            refused = match self.call_peer(RequestBody::Write(write)).await {
                 Ok(ReplyBody::Written(_)) => None,
                 Ok(_) => Some(RepairError::UnexpectedReply),
                 Err(reason) => Some(reason),
             };
         }
+
         if difference.exchange != Exchange::Send {
             let read = Read::for_recovery(target.clone(), sent);
-            let ReplyBody::Copy(copy) = self.call_peer(snapshot, peer, RequestBody::Read(read)).await? else {
+            let ReplyBody::Copy(copy) = self.call_peer(RequestBody::Read(read)).await? else {
                 return Err(RepairError::UnexpectedReply);
             };
             if let (CopyStatus::Object, Some(record)) = (copy.held(), copy.record) {
-                let size = record.len() as u64;
-                bytes = Some(bytes.unwrap_or(0) + size);
-                self.inner.rate.pace(size).await;
-                let _guard = layout_manager.in_flight().take();
-                self.check_layout_unchanged(snapshot)?;
-                self.merge(layout, target, record, Epoch(copy.epoch)).await?;
+                bytes = Some(bytes.unwrap_or(0) + record.len() as u64);
+                let _guard = self.begin_write(&record).await?;
+                let epoch = Epoch(copy.epoch);
+                let merge =
+                    || merge_into(replica, layout, *window, target.clone(), record.clone(), epoch, MergeCause::Repair);
+                replica.retry_if_overloaded(merge).await?;
             }
         }
         refused.map_or(Ok(bytes), Err)
     }
 
-    async fn merge(&self, layout: &Layout, target: Target, record: Bytes, epoch: Epoch) -> Result<(), RepairError> {
-        let Inner { replica, window, .. } = &*self.inner;
-        self.retry_if_overloaded(|| {
-            merge_into(replica, layout, *window, target.clone(), record.clone(), epoch, MergeCause::Repair)
-        })
-        .await
+    /// Waits for the rate limit, and registers the write of `record` as in flight.
+    async fn begin_write(&self, record: &Bytes) -> Result<InFlightGuard, RepairError> {
+        let Inner { rate, layout_manager, .. } = &*self.worker.inner;
+        rate.pace(record.len() as u64).await;
+
+        // Register before checking the layout, but after the rate limit, because the guard delays layout
+        // acknowledgements.
+        let guard = layout_manager.in_flight().take();
+        self.worker.check_layout_unchanged(self.snapshot)?;
+        Ok(guard)
     }
 
-    async fn call_peer(
-        &self,
-        snapshot: &LayoutSnapshot,
-        peer: StoreId,
-        body: RequestBody,
-    ) -> Result<ReplyBody, RepairError> {
-        let Inner { peers, layout_manager, .. } = &*self.inner;
-        let version = snapshot.newest().version();
-        let call = peers.call(peer, body, version, RPC_TIMEOUT);
-        let reply = yield_to_layout_change(layout_manager, peers, peer, version, call).await;
-        match reply?.into_body() {
-            Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
-            Some(body) => Ok(body),
-            None => Err(RepairError::UnexpectedReply),
-        }
-    }
-
-    /// Retries `job` while the storage queue is full, up to a timeout.
-    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
-        &self,
-        job: impl Fn() -> F,
-    ) -> Result<T, RepairError> {
-        let clock = &self.inner.env.clock;
-        let until = clock.now() + OVERLOAD_TIMEOUT;
-        loop {
-            match job().await {
-                Err(ReplicaError::Overloaded) if clock.now() < until => clock.sleep(OVERLOAD_BACKOFF).await,
-                done => return Ok(done?),
-            }
-        }
+    async fn call_peer(&self, body: RequestBody) -> Result<ReplyBody, RepairError> {
+        let Inner { peers, layout_manager, .. } = &*self.worker.inner;
+        let version = self.snapshot.newest().version();
+        let call = peers.call(self.peer, body, version, RPC_TIMEOUT);
+        accepted(yield_to_layout_change(layout_manager, peers, self.peer, version, call).await)
     }
 }
 
-fn other_members(snapshot: &LayoutSnapshot) -> impl Iterator<Item = StoreId> + '_ {
-    snapshot.newest().members().iter().map(|member| member.store).filter(|store| *store != snapshot.me)
+/// Returns the result of a repair on a node that is no member.
+fn not_in_cluster() -> (Repaired, Option<String>) {
+    (Repaired { unfinished: 1, ..Repaired::default() }, Some(RepairError::NotInCluster.to_string()))
+}
+
+fn invalid_reply(problem: impl std::fmt::Display) -> RepairError {
+    RepairError::InvalidReply(problem.to_string())
+}
+
+fn other_members(snapshot: &LayoutSnapshot) -> impl Iterator<Item = StoreId> {
+    snapshot.other_members().map(|member| member.store)
 }
 
 /// Returns whether a layout change is moving the replicas of all these placement classes in a partition.

@@ -186,8 +186,7 @@ impl Archives {
     fn others(&self) -> Vec<StoreId> {
         let Some(layouts) = self.layouts.snapshot() else { return Vec::new() };
         let up = self.peers.up();
-        let stores = layouts.newest().members().iter().map(|member| member.store);
-        stores.filter(|store| *store != layouts.me && up.is_up(*store)).collect()
+        layouts.member_stores().filter(|store| *store != layouts.me && up.is_up(*store)).collect()
     }
 
     async fn announce(&self, records: Vec<ArchiveRecord>) {

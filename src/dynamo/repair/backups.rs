@@ -49,12 +49,14 @@ impl Backups {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let stored = replica.storage().get(Keyspace::Meta, meta_keys::LAST_BACKUP).ok().flatten();
         metrics.backups.last.set(stored.and_then(|at| at[..].try_into().ok()).map_or(0, i64::from_be_bytes));
+
         peers.register((replica.clone(), Arc::clone(&registry.pacer)), |(replica, pacer), _, request| async move {
             read_local(&replica, &pacer, request).await
         });
         peers.register((replica.clone(), Arc::clone(metrics)), |(replica, metrics), _, completed| async move {
             remember(&replica, &metrics, &completed).await;
         });
+
         Self {
             env: env.clone(),
             replica: replica.clone(),
@@ -85,6 +87,7 @@ impl Backups {
     ) -> Result<Bytes, Error> {
         let busy = |_| Error::refused(ErrorCode::Overloaded, "this node is reading too many snapshot files; retry");
         let _permit = self.reads.try_acquire().map_err(busy)?;
+
         let mut data = BytesMut::with_capacity(length as usize);
         loop {
             let done = data.len() as u64;
@@ -105,6 +108,7 @@ impl Backups {
         let layouts = layouts.ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is not in a cluster"))?;
         let member = layouts.newest().members().iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| Error::refused(ErrorCode::NotKnown, format!("{name:?} is not a member")))?;
+
         let reply = if member.store == layouts.me {
             read_local(&self.replica, &self.pacer, request).await
         } else {
@@ -113,6 +117,7 @@ impl Backups {
                 Error::refused(code, format!("cannot read the snapshot on {name}: {error}"))
             })?
         };
+
         if reply.is_unknown {
             return Err(Error::refused(ErrorCode::NotKnown, format!("{name} has no snapshot with this ID")));
         }
@@ -129,9 +134,10 @@ impl Backups {
         let completed = BackupCompleted { began: i64::try_from(began.0 / 1000).unwrap_or(i64::MAX) };
         let stored = remember(&self.replica, &self.metrics, &completed);
         let _disk_may_hang = self.env.timeout(ANNOUNCE_TIMEOUT, stored).await;
+
         let Some(layouts) = self.layouts.snapshot() else { return };
-        let others = layouts.newest().members().iter().filter(|member| member.store != layouts.me);
-        let sent: Vec<_> = others.map(|member| self.peers.send(member.store, &completed, ANNOUNCE_TIMEOUT)).collect();
+        let sent: Vec<_> =
+            layouts.other_members().map(|member| self.peers.send(member.store, &completed, ANNOUNCE_TIMEOUT)).collect();
         join_all(sent).await;
     }
 }
@@ -156,6 +162,7 @@ fn read_copy(copies: &dyn Copies, request: &SnapshotReadRequest) -> Result<Snaps
     let mut complete = copies.list()?.into_iter().filter_map(|(name, manifest)| Some((name, manifest?)));
     let found = complete.find(|(_, manifest)| Manifest::decode(manifest).is_ok_and(|found| found.id == request.id));
     let Some((name, manifest)) = found else { return Ok(SnapshotReadReply { is_unknown: true, ..Default::default() }) };
+
     let (data, files) = match &request.file {
         Some(file) => (copies.read(&name, file, request.offset, request.length.min(PIECE_BYTES))?, Vec::new()),
         None => (manifest, copies.files(&name)?),

@@ -21,13 +21,13 @@ use super::error::RepairError;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
-use crate::dynamo::peers::Peers;
+use crate::dynamo::peers::{Peers, target_of};
 use crate::dynamo::replica::{BucketFn, Place, Replica, StrandedKeys, name_of};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::layouts::ListDigests;
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Target, Write};
+use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Write};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
 use crate::protocol::types::{Bucket, Digest, PartitionId, StoreId};
@@ -74,10 +74,9 @@ impl CleanupWorker {
                 // Rescan periodically, in case data arrived late.
                 cleared = None;
             }
-            let snapshot = self
-                .layout_manager
-                .snapshot()
-                .filter(|snapshot| snapshot.is_member() && Some(live_range(snapshot)) != cleared);
+
+            let snapshot =
+                self.layout_manager.member_snapshot().filter(|snapshot| Some(live_range(snapshot)) != cleared);
             let mut left = false;
             if let Some(snapshot) = snapshot {
                 last_scan = self.env.clock.now();
@@ -91,6 +90,7 @@ impl CleanupWorker {
                     }
                 }
             }
+
             let rescan = self.env.clock.sleep(if left { ROUND } else { IDLE_INTERVAL });
             tokio::select! {
                 biased;
@@ -110,18 +110,21 @@ impl CleanupWorker {
         if self.replica.snapshot_in_progress() {
             return Err(RepairError::SnapshotInProgress);
         }
+
         let classes = placements(snapshot.chain.live());
         let view = snapshot.view();
         let mut kept = None;
         let mut partitions = 0_u32;
         let mut objects = 0;
         let grid = snapshot.newest().grid();
+
         for partition in grid.partitions() {
             self.worker.progress(u64::from(partition.0), u64::from(grid.q()));
             self.worker.wait_if_paused().await;
             if self.is_superseded(snapshot) {
                 break;
             }
+
             let state = (live_range(snapshot), self.replica.change_count(partition));
             if clean.get(&partition) != Some(&state)
                 && classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref()))
@@ -135,6 +138,7 @@ impl CleanupWorker {
                 }
             }
         }
+
         if objects > 0 {
             info!(partitions, objects, "deleted data this node no longer owns");
         }
@@ -142,7 +146,7 @@ impl CleanupWorker {
     }
 
     fn is_superseded(&self, snapshot: &LayoutSnapshot) -> bool {
-        self.layout_manager.newest().is_none_or(|newest| newest.version() != snapshot.newest().version())
+        self.layout_manager.newest_version() != snapshot.newest().version()
     }
 
     /// Returns the number of objects deleted, or `None` if the partition has none that this node does not own.
@@ -157,6 +161,7 @@ impl CleanupWorker {
         if next.is_none() {
             return Ok(None);
         }
+
         let mut deleted = 0;
         let mut started = false;
         let mut changed = false;
@@ -172,6 +177,7 @@ impl CleanupWorker {
                     self.replica.renew_ownership_ids(vec![partition]).await?;
                     started = true;
                 }
+
                 let layout_manager = self.layout_manager.clone();
                 let replica = self.replica.clone();
                 let spared = move |bucket: &Bucket| {
@@ -181,11 +187,11 @@ impl CleanupWorker {
                             !is_stable || !now.view().may_delete(partition, Some(bucket))
                         })
                 };
-                let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared));
-                let done = done.await?;
+                let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared)).await?;
                 changed |= done < sure;
                 deleted += done;
             }
+
             if !is_empty {
                 self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
             }
@@ -223,12 +229,14 @@ impl CleanupWorker {
                 by_bucket.entry(id.bucket).or_default().insert(stored, digest);
             }
         }
+
         // Buckets with the same replicas share their listings.
         let mut by_owners: BTreeMap<Vec<StoreId>, BTreeMap<Bytes, Digest>> = BTreeMap::new();
         for (bucket, objects) in by_bucket {
             let owners = replicas_of(snapshot.newest(), partition, Some(&bucket)).stores().collect();
             by_owners.entry(owners).or_default().extend(objects);
         }
+
         for (owners, mut unmatched) in by_owners {
             // One replica usually has every object, so the others need not be listed.
             let up = self.peers.up();
@@ -258,10 +266,10 @@ impl CleanupWorker {
         for (stored, digest) in objects {
             let Some((id, generation)) = name_of(&stored) else { continue };
             let place = Place::of(snapshot.newest().grid(), &id, generation);
+
             // Take the GC epoch before reading the record.
             let epoch = self.replica.unowned_epoch(partition).0;
-            let record = self.replica.storage().get(Keyspace::Objects, &place.stored);
-            let record = match record {
+            let record = match self.replica.storage().get(Keyspace::Objects, &place.stored) {
                 Ok(Some(record)) => record,
                 Ok(None) => continue,
                 Err(error) => {
@@ -270,26 +278,22 @@ impl CleanupWorker {
                     continue;
                 }
             };
-            let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
-            let write = Write { target, record, epoch, flush: true, repair: true };
+
+            let write = Write { target: target_of(&id, generation), record, epoch, flush: true, repair: true };
             let version = snapshot.newest().version();
             let sent = owners
                 .iter()
                 .map(|owner| self.peers.call(*owner, RequestBody::Write(write.clone()), version, RPC_TIMEOUT));
             let response: Vec<ReplyBody> =
                 join_all(sent).await.into_iter().filter_map(|reply| reply.ok()?.into_body()).collect();
+
             // GC waits for cleanup, so data older than a sealed epoch was already handed off and has reappeared through
             // a rollback.
-            if response
-                .iter()
-                .any(|response| matches!(response, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed))
-            {
-                covered.push((stored, digest));
-                continue;
-            }
-            let took = |response: &&ReplyBody| matches!(response, ReplyBody::Written(written) if written.layouts.contains(&version));
-            let merged = response.iter().filter(took).count();
-            if merged < owners.len() / 2 + 1 {
+            let is_sealed = |reply: &ReplyBody| matches!(reply, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed);
+            let is_merged =
+                |reply: &&ReplyBody| matches!(reply, ReplyBody::Written(ack) if ack.layouts.contains(&version));
+            let merged = response.iter().filter(is_merged).count();
+            if merged <= owners.len() / 2 && !response.iter().any(is_sealed) {
                 return Err(RepairError::NoMajority { merged, owners: owners.len() });
             }
             covered.push((stored, digest));
@@ -310,8 +314,7 @@ impl CleanupWorker {
         let mut matched = Vec::new();
         let mut after = after.clone();
         loop {
-            let most = u32::try_from(2 * LIST).unwrap_or(u32::MAX);
-            let list = ListDigests { partition: partition.0, after, to: to.clone(), most };
+            let list = ListDigests { partition: partition.0, after, to: to.clone(), most: 2 * LIST as u32 };
             let version = snapshot.newest().version();
             let reply = self.peers.call(owner, RequestBody::ListDigests(list), version, RPC_TIMEOUT).await.ok()?;
             let Some(ReplyBody::Digests(digests)) = reply.into_body() else { return None };

@@ -62,6 +62,7 @@ async fn enable_zstd(replica: Replica, manager: LayoutManager) {
             return;
         }
     }
+
     match replica.maintain(|store| store.enable_zstd()).await {
         Ok(()) => info!("compactions into the last level use zstd"),
         Err(error) => warn!(%error, "cannot turn zstd on; the store keeps using LZ4, which takes more disk space"),
@@ -96,6 +97,7 @@ impl Compactor {
         if let Err(error) = self.replica.maintain(|store| store.flush_buffers()).await {
             self.worker.record_error(error.to_string());
         }
+
         let mut last_error = None;
         let mut interval = POLL_INTERVAL;
         loop {
@@ -103,6 +105,7 @@ impl Compactor {
             interval = POLL_INTERVAL;
             let scope = if is_requested { Some(Scope::WholeStore) } else { self.due_scope().await };
             let Some(scope) = scope else { continue };
+
             let _run = self.worker.begin();
             let failed = self.compact(scope).await.err();
             interval = interval.max(std::mem::take(&mut self.busy) * INTERVAL_FACTOR);
@@ -148,11 +151,13 @@ impl Compactor {
             self.deferrals += 1;
             return None;
         }
+
         self.deferrals = 0;
         let urgency = if self.is_disk_filling() { Urgency::DiskFilling } else { Urgency::Normal };
         if self.declined == Some((garbage, urgency)) {
             return None;
         }
+
         let plan = self.replica.maintain(move |store| store.plan_compaction(urgency)).await.ok()?;
         self.declined = plan.is_none().then_some((garbage, urgency));
         plan
@@ -167,6 +172,7 @@ impl Compactor {
         if free.saturating_sub(reserve) < shared.min(usage.total).saturating_sub(usage.garbage) {
             return Err(CompactionError::SharedWithSnapshots);
         }
+
         let needed = temporary_space(usage, overlapping);
         if free < needed { Err(CompactionError::NoSpace(needed)) } else { Ok(()) }
     }
@@ -185,6 +191,7 @@ impl Compactor {
                 plan.steps
             }
         };
+
         let total = steps.len() as u64;
         for (done, step) in (0..).zip(steps) {
             self.worker.progress(done, total);
@@ -197,6 +204,7 @@ impl Compactor {
             let priority = if self.is_disk_filling() { Priority::High } else { Priority::Low };
             self.worker.rest(priority, worked).await;
         }
+
         let after = self.usage().await?;
         info!(bytes_before = before.total, bytes_after = after.total, "compacted the store");
         Ok(())

@@ -4,6 +4,7 @@ use thiserror::Error;
 
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::transport::CallError;
+use crate::platform::transport::messages::{Reply, ReplyBody};
 use crate::protocol::types::PartitionId;
 
 /// The reason a repair step did not finish. Workers log it, show it in their status and retry later.
@@ -86,4 +87,12 @@ pub(super) enum RepairError {
          `quorate repair --partition {partition} --accept-data-loss`"
     )]
     MajorityNeedsRecovery { partition: PartitionId, names: String },
+}
+
+/// Returns the body of a peer's reply, unless the call failed or was refused.
+pub(super) fn accepted(reply: Result<Reply, CallError>) -> Result<ReplyBody, RepairError> {
+    match reply?.into_body() {
+        Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
+        body => body.ok_or(RepairError::UnexpectedReply),
+    }
 }

@@ -146,6 +146,7 @@ impl Reaper {
         let linger = linger.max(idempotency_window).max(max_clock_drift);
         let holder_lists = HolderLists::open(&replica, &peers, &layout_manager);
         context.env.tasks.spawn(Arc::clone(&holder_lists).follow_layouts());
+
         let inner = Inner {
             env,
             replica,
@@ -189,9 +190,7 @@ impl Reaper {
             // Jitter keeps nodes from running at the same time.
             let jitter = env.entropy.below(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).max(1));
             let triggered = worker.wait_for_next_run(&mut signal, pause / 2 + Duration::from_millis(jitter)).await;
-            let Some(snapshot) = self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member()) else {
-                continue;
-            };
+            let Some(snapshot) = self.inner.layout_manager.member_snapshot() else { continue };
             self.pass(&snapshot, triggered).await;
         }
     }
@@ -206,6 +205,7 @@ impl Reaper {
             worker.wait_if_paused().await;
             self.finish(snapshot, partition).await;
         }
+
         self.check_former_holders(snapshot).await;
         let layout = snapshot.newest();
         let up = self.inner.peers.up();
@@ -215,10 +215,12 @@ impl Reaper {
             buckets.iter().any(|bucket| gc_coordinator(layout, *at, bucket.as_ref(), is_up) == Some(snapshot.me))
         };
         let mut mine: BTreeSet<PartitionId> = layout.grid().partitions().filter(drives).collect();
+
         let now = env.clock.now();
         let left = self.orphaned_partitions(snapshot.me, layout, &mine, now);
         mine.extend(left.into_iter().filter(|at| owners(layout, *at).into_iter().all(is_up)));
         mine.retain(|at| snapshot.chain.is_stable(*at));
+
         let due: Vec<PartitionId> = {
             let mut memory = self.lock_state();
             if memory.layout != layout.version() {
@@ -228,20 +230,23 @@ impl Reaper {
             let due = |at: &PartitionId| triggered || memory.due.get(at).is_none_or(|due| *due <= now);
             mine.into_iter().filter(|at| self.collects_early() || self.has_work(*at) && due(at)).collect()
         };
+
         if due.is_empty() {
             return self.update_gauges();
         }
+
         let _run = worker.begin();
         let total = due.len() as u64;
         let collected: u64 = futures_util::stream::iter(due.into_iter().enumerate())
             .map(async |(done, partition)| {
                 worker.wait_if_paused().await;
                 worker.progress(done as u64, total);
-                self.process_partition(snapshot, layout, partition).await
+                self.process_partition(snapshot, partition).await
             })
             .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
             .fold(0, async |sum, some| sum + some)
             .await;
+
         if collected > 0 && !self.collects_early() {
             info!(collected, "garbage-collected tombstones on all replicas");
         }
@@ -264,6 +269,7 @@ impl Reaper {
             rounds.into_iter().find(|(_, stage)| *stage == GcStage::Dropped).map(|(id, _)| (at, id))
         };
         let left: BTreeMap<PartitionId, GcRoundId> = layout.grid().partitions().filter_map(round).collect_map();
+
         let mut memory = self.lock_state();
         // A newer round shows that the coordinator is active.
         memory.awaiting_next_round.retain(|at, (id, _)| left.get(at) == Some(id));
@@ -290,27 +296,32 @@ impl Reaper {
     }
 
     /// Runs GC on one partition and schedules its next scan. Returns the number of tombstones removed.
-    async fn process_partition(&self, snapshot: &LayoutSnapshot, layout: &Layout, partition: PartitionId) -> u64 {
+    async fn process_partition(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> u64 {
         let Some(claim) = self.try_claim(partition) else { return 0 };
-        let Inner { env, worker, .. } = &*self.inner;
+        let Inner { env, replica, worker, .. } = &*self.inner;
         let mut waits = GcBacklog::default();
         let mut collected = 0;
         let mut scan_time = Duration::ZERO;
-        let ended = self.collect(snapshot, layout, partition, &mut waits, &mut collected, &mut scan_time).await;
-        if let Err(GcError::HeldUp(held_up)) = &ended {
-            debug!(%partition, by = %held_up.by, why = held_up.why, "tombstone GC is blocked by a node");
-            waits.held_up = Some(held_up.clone());
+        let ended = self.collect(snapshot, partition, &mut waits, &mut collected, &mut scan_time).await;
+
+        match &ended {
+            Ok(()) => {}
+            Err(GcError::HeldUp(held_up)) => {
+                debug!(%partition, by = %held_up.by, why = held_up.why, "tombstone GC is blocked by a node");
+                waits.held_up = Some(held_up.clone());
+            }
+            Err(GcError::Here(fault)) => {
+                debug!(%partition, %fault, "tombstone GC failed on this node");
+                worker.record_error(format!("partition {partition}: {fault}"));
+                waits.held_up = Some(GcBlockingNode { by: snapshot.me, why: fault.to_string() });
+            }
         }
-        if let Err(GcError::Here(fault)) = &ended {
-            debug!(%partition, %fault, "tombstone GC failed on this node");
-            worker.record_error(format!("partition {partition}: {fault}"));
-            waits.held_up = Some(GcBlockingNode { by: snapshot.me, why: fault.to_string() });
-        }
+
         if waits.deletions > 0 || ended.is_err() {
-            self.inner.replica.request_gc_scan(partition);
+            replica.request_gc_scan(partition);
         }
+
         // Retry soon if eligible work remains. Recent tombstones can wait longer.
-        let replica = &self.inner.replica;
         let soon = waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.still_filters_dots(partition));
         let pause = if soon { self.pass_interval() } else { self.inner.grace_period / 4 };
         {
@@ -322,6 +333,7 @@ impl Reaper {
                 memory.backlog.insert(partition, waits);
             }
         }
+
         drop(claim);
         worker.rest(Priority::High, scan_time).await;
         collected
@@ -336,7 +348,6 @@ impl Reaper {
     async fn collect(
         &self,
         snapshot: &LayoutSnapshot,
-        layout: &Layout,
         partition: PartitionId,
         waits: &mut GcBacklog,
         collected: &mut u64,
@@ -345,31 +356,34 @@ impl Reaper {
         let Inner { env, replica, .. } = &*self.inner;
         // A wrong clock could make any tombstone look old enough.
         if !replica.identity().is_clock_confirmed() {
-            let why = "its clock has not been confirmed against the other members".to_owned();
-            return Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }));
+            return Err(held_up(snapshot.me, "its clock has not been confirmed against the other members"));
         }
+
         let linger = u64::try_from(self.grace_period().as_millis()).unwrap_or(u64::MAX);
         let before = Wall(env.clock.wall().0.saturating_sub(linger));
+
         // Scan only the buckets that this node coordinates.
         let me = snapshot.me;
         let up = self.inner.peers.up();
-        let scan_layout = layout.clone();
-        let owners = owners(layout, partition);
+        let layout = snapshot.newest().clone();
+        let owners = owners(&layout, partition);
         let all_up = owners.iter().all(|store| *store == me || up.is_up(*store));
         let mine: BucketFn<bool> = Arc::new(move |bucket| {
-            gc_coordinator(&scan_layout, partition, Some(bucket), |store| store == me || up.is_up(store)) == Some(me)
+            gc_coordinator(&layout, partition, Some(bucket), |store| store == me || up.is_up(store)) == Some(me)
         });
         // Tolerate one unused entry per other replica, since their next writes would add it back. With a replica down
         // no round can finish, so skip the pruning reads.
         let few = all_up.then(|| UNUSED.max(owners.len().saturating_sub(1)));
+
+        let rounds = Rounds { reaper: self, snapshot, partition };
         let counted = replica.count_tombstones(partition, before, &*mine);
         if counted.ripe > 0 {
             // Read no tombstone while no round can start.
             *waits = GcBacklog { deletions: counted.total, ripe: counted.ripe, held_up: None };
-            self.all_up(snapshot, &holders_of_hints(snapshot, partition))?;
-            self.check_no_stray_copies(snapshot, partition).await?;
+            rounds.check_may_start().await?;
             *waits = GcBacklog::default();
         }
+
         let mut after = Bytes::new();
         replica.begin_gc_scan(partition);
         loop {
@@ -397,12 +411,14 @@ impl Reaper {
                     None => break,
                 }
             }
+
             // A key that was written between two chunks can be in both.
             listed.sort_by(|one: &GcCandidate, other| one.stored.cmp(&other.stored));
             listed.dedup_by(|one, other| one.stored == other.stored);
+
             if !listed.is_empty() || replica.still_filters_dots(partition) {
                 for some in chunks(listed) {
-                    let gone = self.run_round(snapshot, layout, partition, some).await?;
+                    let gone = rounds.run_round(some).await?;
                     waits.deletions = waits.deletions.saturating_sub(gone);
                     waits.ripe = waits.ripe.saturating_sub(gone);
                     *collected += gone;
@@ -414,242 +430,32 @@ impl Reaper {
         }
     }
 
-    /// Finishes pending rounds, then runs one for `listed`. Returns the number of tombstones removed.
-    async fn run_round(
-        &self,
-        snapshot: &LayoutSnapshot,
-        layout: &Layout,
-        partition: PartitionId,
-        mut listed: Vec<GcCandidate>,
-    ) -> Result<u64, GcError> {
-        let Inner { env, replica, metrics, .. } = &*self.inner;
-        let owners = owners(layout, partition);
-        let holders = holders_of_hints(snapshot, partition);
-        self.all_up(snapshot, &holders)?;
-        self.check_no_stray_copies(snapshot, partition).await?;
-        let empty = listed.is_empty();
-        for _ in 0..MAX_ATTEMPTS {
-            let replicas = self.statuses(snapshot, partition, &owners).await?;
-            for id in abandoned_rounds(replicas.current.values()) {
-                self.forget(snapshot, partition, &replicas, id, true).await?;
-            }
-            let Some((epoch, after)) =
-                self.resolve_pending_round(snapshot, layout, partition, &replicas, &holders).await?
-            else {
-                continue;
-            };
-            if listed.is_empty() && !(empty && replica.still_filters_dots(partition)) {
-                return Ok(0);
-            }
-            let round = GcRound::new(epoch, env.entropy.u64(), std::mem::take(&mut listed), after);
-            let mark = GcRequest::mark(partition.0, replicas.sealed, &round);
-            let mut drive = GcDriver::begin(round.id(), owners.clone(), holders.clone());
-            let marked = self.mark(snapshot, &mut drive, mark).await;
-            if !matches!(&marked, Ok(differs) if differs.is_empty()) {
-                // Abandon the round, which this node has not marked. Replicas that miss this are cleaned up once
-                // abandoned rounds accumulate.
-                let _ = self.forget(snapshot, partition, &replicas, round.id(), true).await;
-            }
-            let differs = marked?;
-            if differs.is_empty() {
-                self.drive(snapshot, partition, replicas.sealed, drive).await?;
-                metrics.collect.rounds.inc();
-                return Ok(round.deletions());
-            }
-            // Retry without the keys that differ between replicas.
-            listed = round.candidates().to_vec();
-            listed.retain(|listed| !differs.contains(&listed.stored));
-        }
-        Ok(0)
-    }
-
-    /// Sends the mark step to all replicas and returns the keys on which any disagrees.
-    async fn mark(
-        &self,
-        snapshot: &LayoutSnapshot,
-        drive: &mut GcDriver,
-        mark: GcRequest,
-    ) -> Result<BTreeSet<Bytes>, GcError> {
-        let mut differs = BTreeSet::new();
-        // Mark locally last, so that a peer's refusal leaves nothing to undo here.
-        let (mine, others): (Vec<StoreId>, Vec<StoreId>) =
-            drive.pending_stores().iter().copied().partition(|owner| *owner == snapshot.me);
-        for some in [others, mine] {
-            if !differs.is_empty() {
-                break;
-            }
-            let requests = some.iter().map(|owner| self.request_step(snapshot, *owner, mark.clone()));
-            for (owner, response) in some.iter().zip(join_all(requests).await) {
-                let response = response?;
-                if response.done {
-                    drive.done(*owner, GcStep::Mark);
-                } else if response.differs.is_empty() {
-                    return Err(GcError::HeldUp(GcBlockingNode { by: *owner, why: response.detail }));
-                }
-                differs.extend(response.differs);
-            }
-        }
-        Ok(differs)
-    }
-
-    /// Runs the remaining steps of a GC round.
-    async fn drive(
-        &self,
-        snapshot: &LayoutSnapshot,
-        partition: PartitionId,
-        sealed: Epoch,
-        mut drive: GcDriver,
-    ) -> Result<(), GcError> {
-        while let Some(step) = drive.step() {
-            let wire_step = match step {
-                GcStep::Mark => GcRequestStep::Mark,
-                GcStep::Drain => GcRequestStep::Drain,
-                GcStep::Seal => GcRequestStep::Seal,
-                GcStep::Drop => GcRequestStep::Drop,
-            };
-            if step == GcStep::Drain && self.inner.env.buggify.breaks(bugs::SEAL_WITHOUT_HINT_DRAIN) {
-                drive.pending_stores().clone().into_iter().for_each(|store| drive.done(store, step));
-                continue;
-            }
-            let request = GcRequest::of_round(partition.0, sealed, wire_step, drive.round());
-            let some: Vec<StoreId> = drive.pending_stores().iter().copied().collect();
-            let response =
-                join_all(some.iter().map(|store| self.request_step(snapshot, *store, request.clone()))).await;
-            for (store, response) in some.into_iter().zip(response) {
-                let response = response?;
-                if !response.done {
-                    return Err(GcError::HeldUp(GcBlockingNode { by: store, why: response.detail }));
-                }
-                drive.done(store, step);
-            }
-        }
-        Ok(())
-    }
-
-    async fn forget(
-        &self,
-        snapshot: &LayoutSnapshot,
-        partition: PartitionId,
-        owners: &ReplicaStatuses,
-        id: GcRoundId,
-        given_up: bool,
-    ) -> Result<(), GcError> {
-        let request =
-            GcRequest { given_up, ..GcRequest::of_round(partition.0, owners.sealed, GcRequestStep::Forget, id) };
-        let response =
-            join_all(owners.current.keys().map(|owner| self.request_step(snapshot, *owner, request.clone()))).await;
-        response.into_iter().try_for_each(|response| response.map(drop))
-    }
-
-    /// Requests the GC status of all replicas, which also lets them detect a rollback.
-    async fn statuses(
-        &self,
-        snapshot: &LayoutSnapshot,
-        partition: PartitionId,
-        owners: &BTreeSet<StoreId>,
-    ) -> Result<ReplicaStatuses, GcError> {
-        let mut all = ReplicaStatuses { sealed: self.inner.replica.sealed(partition), ..ReplicaStatuses::default() };
-        // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
-        for _ in 0..2 {
-            let sealed = all.sealed;
-            let before = std::mem::take(&mut all.current);
-            let request = GcRequest::status_query(partition.0, sealed);
-            let targets = owners.iter().filter(|owner| before.get(owner).is_none_or(|status| status.sealed < sealed));
-            let targets: Vec<StoreId> = targets.copied().collect();
-            let response =
-                join_all(targets.iter().map(|owner| self.request_step(snapshot, *owner, request.clone()))).await;
-            all.current = before;
-            for (owner, response) in targets.into_iter().zip(response) {
-                let nonsense = || GcBlockingNode { by: owner, why: "it sent a malformed GC status".into() };
-                let response = response?;
-                let status = response.status().ok_or_else(|| GcError::HeldUp(nonsense()))?;
-                all.sealed = all.sealed.max(status.sealed);
-                all.current.insert(owner, status);
-                if response.behind {
-                    all.rolled_back.insert(owner);
-                }
-            }
-            if all.sealed == sealed {
-                break;
-            }
-        }
-        all.current.retain(|owner, _| !all.rolled_back.contains(owner));
-        Ok(all)
-    }
-
-    /// Finishes or discards one pending round and returns `None`. If none is pending, returns the epoch and
-    /// predecessors of a new round.
-    async fn resolve_pending_round(
-        &self,
-        snapshot: &LayoutSnapshot,
-        layout: &Layout,
-        partition: PartitionId,
-        owners: &ReplicaStatuses,
-        holders: &BTreeSet<StoreId>,
-    ) -> Result<Option<(Epoch, Vec<GcRoundId>)>, GcError> {
-        let statuses: Vec<GcStatus> = owners.current.values().cloned().collect();
-        let is_sealed = |id: GcRoundId| {
-            statuses.iter().any(|status| status.rounds.get(&id).is_some_and(|stage| *stage > GcStage::Marked))
-        };
-        match plan(&statuses, layout.version()) {
-            GcPlan::Finish(id) if is_sealed(id) => {
-                // Rolled-back replicas marked this round too and will discard their data, so finish without them.
-                let left = owners.current.keys().copied().collect();
-                self.drive(snapshot, partition, owners.sealed, GcDriver::finish(id, left)).await.map(|()| None)
-            }
-            GcPlan::Finish(id) if owners.rolled_back.is_empty() => {
-                let drive = GcDriver::resume(id, owners.current.keys().copied().collect(), holders.clone());
-                self.drive(snapshot, partition, owners.sealed, drive).await.map(|()| None)
-            }
-            GcPlan::Finish(id) | GcPlan::Forget(id) => {
-                self.forget(snapshot, partition, owners, id, false).await.map(|()| None)
-            }
-            GcPlan::Exhausted if statuses.iter().any(|status| status.epoch.layout() > layout.version()) => {
-                let why = "a replica already has a newer layout, so no GC round can start under this one".to_owned();
-                Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }))
-            }
-            GcPlan::Exhausted => {
-                let why = "this layout has used all its GC epochs; commit a new layout to resume GC".to_owned();
-                Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }))
-            }
-            GcPlan::Begin { epoch, after } => {
-                match owners.rolled_back.first() {
-                    None => Ok(Some((epoch, after))),
-                    Some(by) => {
-                        let why = "its data directory was rolled back to before a GC round, and it is resyncing the partition".to_owned();
-                        Err(GcError::HeldUp(GcBlockingNode { by: *by, why }))
-                    }
-                }
-            }
-        }
-    }
-
     /// Finishes or discards the partition's sealed rounds without starting a new one. Gives up for now if a replica is
     /// unreachable.
     pub(super) async fn finish(&self, snapshot: &LayoutSnapshot, partition: PartitionId) {
         let Some(_busy) = self.try_claim(partition) else { return };
+        let rounds = Rounds { reaper: self, snapshot, partition };
         for _ in 0..MAX_ATTEMPTS {
             let unfinished = self.inner.replica.rounds(partition).rounds;
-            let Some(id) = unfinished.iter().find(|(_, stage)| **stage == GcStage::Sealed).map(|(id, _)| *id) else {
-                return;
-            };
+            let Some((id, _)) = unfinished.into_iter().find(|(_, stage)| *stage == GcStage::Sealed) else { return };
+
             let live = snapshot.chain.live();
-            // Use the round's layout, or else the oldest live one, whose new replicas had to wait for the round.
-            let layout = live.iter().find(|layout| layout.version() == id.epoch.layout()).unwrap_or(&live[0]);
-            let mut owners = owners(layout, partition);
-            owners.retain(|owner| !snapshot.chain.removed_stores().contains(owner));
-            if !live.iter().any(|layout| self::owners(layout, partition).contains(&snapshot.me)) {
+            if !live.iter().any(|layout| owners(layout, partition).contains(&snapshot.me)) {
                 // A gainer has taken this node's place in the round.
                 if let Err(error) = self.inner.replica.forget_round(partition, id, false).await {
                     return debug!(%partition, stopped = %error, "cannot discard a GC round of a former partition");
                 }
                 continue;
             }
+
+            // Use the round's layout, or else the oldest live one, whose new replicas had to wait for the round.
+            let layout = live.iter().find(|layout| layout.version() == id.epoch.layout()).unwrap_or(&live[0]);
+            let mut owners = &owners(layout, partition) - snapshot.chain.removed_stores();
             // This node may have taken the round over as a gainer.
             owners.insert(snapshot.me);
-            let holders = holders_of_hints(snapshot, partition);
-            let result = match self.statuses(snapshot, partition, &owners).await {
-                Ok(owners) => self.resolve_pending_round(snapshot, layout, partition, &owners, &holders).await,
+
+            let result = match rounds.statuses(&owners).await {
+                Ok(owners) => rounds.resolve_pending_round(layout, &owners).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -659,12 +465,6 @@ impl Reaper {
                 Err(error) => return debug!(%partition, stopped = %error, "cannot finish a GC round yet"),
             }
         }
-    }
-
-    fn all_up(&self, snapshot: &LayoutSnapshot, all: &BTreeSet<StoreId>) -> Result<(), GcError> {
-        let up = self.inner.peers.up();
-        let down = all.iter().find(|store| **store != snapshot.me && !up.is_up(**store));
-        down.map_or(Ok(()), |by| Err(GcError::HeldUp(GcBlockingNode { by: *by, why: "it is down".into() })))
     }
 
     async fn request_step(
@@ -678,16 +478,212 @@ impl Reaper {
             let up = peers.up();
             return Ok(execute_gc_step(replica, snapshot, |store| up.is_up(store), request).await?);
         }
-        let why = match peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT).await
-        {
-            Ok(reply) => match reply.into_body() {
-                Some(ReplyBody::Collected(response)) => return Ok(response),
-                Some(ReplyBody::Refused(refused)) => refused.detail,
-                _ => "it sent an unexpected reply".to_owned(),
-            },
-            Err(error) => error.to_string(),
+
+        let call = peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT);
+        match call.await.map_err(|error| held_up(store, error.to_string()))?.into_body() {
+            Some(ReplyBody::Collected(response)) => Ok(response),
+            Some(ReplyBody::Refused(refused)) => Err(held_up(store, refused.detail)),
+            _ => Err(held_up(store, "it sent an unexpected reply")),
+        }
+    }
+}
+
+/// The GC rounds of one partition, as their coordinator runs them.
+struct Rounds<'a> {
+    reaper: &'a Reaper,
+    snapshot: &'a LayoutSnapshot,
+    partition: PartitionId,
+}
+
+impl Rounds<'_> {
+    /// Returns the nodes that may store hints for the partition: its replicas and their fallbacks.
+    fn holders(&self) -> BTreeSet<StoreId> {
+        let chain = &self.snapshot.chain;
+        &holders(chain.live(), self.partition) - chain.removed_stores()
+    }
+
+    /// Checks that all holders are up, and that no former one has data.
+    async fn check_may_start(&self) -> Result<(), GcError> {
+        let up = self.reaper.inner.peers.up();
+        if let Some(down) = self.holders().into_iter().find(|store| *store != self.snapshot.me && !up.is_up(*store)) {
+            return Err(held_up(down, "it is down"));
+        }
+
+        self.reaper.check_no_stray_copies(self.snapshot, self.partition).await
+    }
+
+    /// Finishes pending rounds, then runs one for `listed`. Returns the number of tombstones removed.
+    async fn run_round(&self, mut listed: Vec<GcCandidate>) -> Result<u64, GcError> {
+        let Inner { env, replica, metrics, .. } = &*self.reaper.inner;
+        self.check_may_start().await?;
+
+        let layout = self.snapshot.newest();
+        let owners = owners(layout, self.partition);
+        let empty = listed.is_empty();
+        for _ in 0..MAX_ATTEMPTS {
+            let replicas = self.statuses(&owners).await?;
+            for id in abandoned_rounds(replicas.current.values()) {
+                self.forget(&replicas, id, true).await?;
+            }
+            let Some((epoch, after)) = self.resolve_pending_round(layout, &replicas).await? else { continue };
+            if listed.is_empty() && !(empty && replica.still_filters_dots(self.partition)) {
+                return Ok(0);
+            }
+
+            let round = GcRound::new(epoch, env.entropy.u64(), std::mem::take(&mut listed), after);
+            let mut drive = GcDriver::begin(round.id(), owners.clone(), self.holders());
+            let marked = self.mark(&mut drive, GcRequest::mark(self.partition.0, replicas.sealed, &round)).await;
+            if marked.as_ref().is_ok_and(BTreeSet::is_empty) {
+                self.drive(replicas.sealed, drive).await?;
+                metrics.collect.rounds.inc();
+                return Ok(round.deletions());
+            }
+
+            // Abandon the round, which this node has not marked. Replicas that miss this are cleaned up once abandoned
+            // rounds accumulate.
+            let _ = self.forget(&replicas, round.id(), true).await;
+
+            // Retry without the keys that differ between replicas.
+            let differs = marked?;
+            listed = round.candidates().to_vec();
+            listed.retain(|listed| !differs.contains(&listed.stored));
+        }
+        Ok(0)
+    }
+
+    /// Sends the mark step to all replicas and returns the keys on which any disagrees.
+    async fn mark(&self, drive: &mut GcDriver, mark: GcRequest) -> Result<BTreeSet<Bytes>, GcError> {
+        let mut differs = BTreeSet::new();
+        // Mark locally last, so that a peer's refusal leaves nothing to undo here.
+        let (mine, others) = drive.pending_stores().iter().partition(|owner| **owner == self.snapshot.me);
+        for some in [others, mine] {
+            if !differs.is_empty() {
+                break;
+            }
+
+            for (owner, response) in self.request_each(some, &mark).await {
+                let response = response?;
+                if response.done {
+                    drive.done(owner, GcStep::Mark);
+                } else if response.differs.is_empty() {
+                    return Err(held_up(owner, response.detail));
+                }
+                differs.extend(response.differs);
+            }
+        }
+        Ok(differs)
+    }
+
+    /// Runs the remaining steps of a GC round.
+    async fn drive(&self, sealed: Epoch, mut drive: GcDriver) -> Result<(), GcError> {
+        while let Some(step) = drive.step() {
+            let pending = drive.pending_stores().clone();
+            if step == GcStep::Drain && self.reaper.inner.env.buggify.breaks(bugs::SEAL_WITHOUT_HINT_DRAIN) {
+                pending.into_iter().for_each(|store| drive.done(store, step));
+                continue;
+            }
+
+            let wire_step = match step {
+                GcStep::Mark => GcRequestStep::Mark,
+                GcStep::Drain => GcRequestStep::Drain,
+                GcStep::Seal => GcRequestStep::Seal,
+                GcStep::Drop => GcRequestStep::Drop,
+            };
+            let request = GcRequest::of_round(self.partition.0, sealed, wire_step, drive.round());
+            for (store, response) in self.request_each(pending, &request).await {
+                let response = response?;
+                if !response.done {
+                    return Err(held_up(store, response.detail));
+                }
+                drive.done(store, step);
+            }
+        }
+        Ok(())
+    }
+
+    async fn forget(&self, owners: &ReplicaStatuses, id: GcRoundId, given_up: bool) -> Result<(), GcError> {
+        let request =
+            GcRequest { given_up, ..GcRequest::of_round(self.partition.0, owners.sealed, GcRequestStep::Forget, id) };
+        self.request_each(owners.stores(), &request).await.try_for_each(|(_, response)| response.map(drop))
+    }
+
+    /// Requests the GC status of all replicas, which also lets them detect a rollback.
+    async fn statuses(&self, owners: &BTreeSet<StoreId>) -> Result<ReplicaStatuses, GcError> {
+        let mut all =
+            ReplicaStatuses { sealed: self.reaper.inner.replica.sealed(self.partition), ..ReplicaStatuses::default() };
+        // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
+        for _ in 0..2 {
+            let sealed = all.sealed;
+            let mut targets = owners.clone();
+            targets.retain(|owner| all.current.get(owner).is_none_or(|status| status.sealed < sealed));
+
+            for (owner, response) in
+                self.request_each(targets, &GcRequest::status_query(self.partition.0, sealed)).await
+            {
+                let response = response?;
+                let status = response.status().ok_or_else(|| held_up(owner, "it sent a malformed GC status"))?;
+                all.sealed = all.sealed.max(status.sealed);
+                all.current.insert(owner, status);
+                if response.behind {
+                    all.rolled_back.insert(owner);
+                }
+            }
+            if all.sealed == sealed {
+                break;
+            }
+        }
+
+        all.current.retain(|owner, _| !all.rolled_back.contains(owner));
+        Ok(all)
+    }
+
+    /// Finishes or discards one pending round and returns `None`. If none is pending, returns the epoch and
+    /// predecessors of a new round.
+    async fn resolve_pending_round(
+        &self,
+        layout: &Layout,
+        owners: &ReplicaStatuses,
+    ) -> Result<Option<(Epoch, Vec<GcRoundId>)>, GcError> {
+        let statuses: Vec<GcStatus> = owners.current.values().cloned().collect();
+        let is_sealed = |id: GcRoundId| {
+            statuses.iter().any(|status| status.rounds.get(&id).is_some_and(|stage| *stage > GcStage::Marked))
         };
-        Err(GcError::HeldUp(GcBlockingNode { by: store, why }))
+
+        match plan(&statuses, layout.version()) {
+            GcPlan::Finish(id) if is_sealed(id) => {
+                // Rolled-back replicas marked this round too and will discard their data, so finish without them.
+                self.drive(owners.sealed, GcDriver::finish(id, owners.stores())).await?;
+            }
+            GcPlan::Finish(id) if owners.rolled_back.is_empty() => {
+                self.drive(owners.sealed, GcDriver::resume(id, owners.stores(), self.holders())).await?;
+            }
+            GcPlan::Finish(id) | GcPlan::Forget(id) => self.forget(owners, id, false).await?,
+            GcPlan::Exhausted => {
+                let why = if statuses.iter().any(|status| status.epoch.layout() > layout.version()) {
+                    "a replica already has a newer layout, so no GC round can start under this one"
+                } else {
+                    "this layout has used all its GC epochs; commit a new layout to resume GC"
+                };
+                return Err(held_up(self.snapshot.me, why));
+            }
+            GcPlan::Begin { epoch, after } => {
+                let Some(by) = owners.rolled_back.first() else { return Ok(Some((epoch, after))) };
+                let why = "its data directory was rolled back to before a GC round, and it is resyncing the partition";
+                return Err(held_up(*by, why));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends a request to all `stores` at once, and returns each with its reply.
+    async fn request_each(
+        &self,
+        stores: BTreeSet<StoreId>,
+        request: &GcRequest,
+    ) -> impl Iterator<Item = (StoreId, Result<GcReply, GcError>)> + use<> {
+        let replies =
+            join_all(stores.iter().map(|store| self.reaper.request_step(self.snapshot, *store, request.clone()))).await;
+        stores.into_iter().zip(replies)
     }
 }
 
@@ -700,6 +696,12 @@ struct ReplicaStatuses {
     sealed: Epoch,
 }
 
+impl ReplicaStatuses {
+    fn stores(&self) -> BTreeSet<StoreId> {
+        self.current.keys().copied().collect()
+    }
+}
+
 /// The reason a GC round cannot continue.
 #[derive(Debug, thiserror::Error)]
 enum GcError {
@@ -707,6 +709,10 @@ enum GcError {
     HeldUp(GcBlockingNode),
     #[error(transparent)]
     Here(#[from] ReplicaError),
+}
+
+fn held_up(by: StoreId, why: impl Into<String>) -> GcError {
+    GcError::HeldUp(GcBlockingNode { by, why: why.into() })
 }
 
 /// Guard that releases a partition's GC claim when dropped.
@@ -719,7 +725,7 @@ impl<'a> PartitionClaim<'a> {
     fn acquire(busy: &'a Mutex<BTreeSet<PartitionId>>, partition: PartitionId) -> Option<Self> {
         let free = busy.lock().insert(partition);
         // Build the guard only on success: dropping one releases the claim.
-        free.then(|| Self { partition, busy })
+        if free { Some(Self { partition, busy }) } else { None }
     }
 }
 
@@ -764,11 +770,6 @@ fn gc_coordinator(
     is_up: impl Fn(StoreId) -> bool,
 ) -> Option<StoreId> {
     replicas_of(layout, partition, bucket).stores().find(|store| is_up(*store))
-}
-
-/// Returns the nodes that may store hints for a partition: its replicas and their fallbacks.
-fn holders_of_hints(snapshot: &LayoutSnapshot, partition: PartitionId) -> BTreeSet<StoreId> {
-    &holders(snapshot.chain.live(), partition) - snapshot.chain.removed_stores()
 }
 
 #[cfg(test)]

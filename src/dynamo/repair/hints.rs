@@ -36,20 +36,20 @@ use super::rate::RateLimiter;
 use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
-use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::peers::{Peers, Rank, target_of};
 use crate::dynamo::replica::StrandedKeys;
 use crate::dynamo::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
 use crate::platform::env::join::join_all;
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Env, Pages, bugs};
 use crate::platform::metrics::{HintDropReason, Metrics};
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, Target, Write};
+use crate::platform::transport::messages::{RefusalCode, ReplyBody, Write};
 use crate::protocol::causality::{MergeRules, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::{AdaptiveWindow, Backoff};
-use crate::protocol::ring::BucketSettings;
 use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::{BucketSettings, Layout};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
@@ -73,9 +73,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const LATE_HINT_DELAY: Duration = Duration::from_secs(60);
 /// Backoff after a failed round.
 const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(200), cap: Duration::from_secs(20) };
-/// Retry delay when a storage queue is full.
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_OVERLOAD_RETRIES: u32 = 50;
+/// Interval between counts of the hints that a sync point waits for.
+const SYNC_POINT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Configuration of hinted handoff.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -199,6 +198,12 @@ enum DeliveryError {
     Owner(String),
 }
 
+impl From<ReplicaError> for DeliveryError {
+    fn from(error: ReplicaError) -> Self {
+        Self::Key(format!("cannot access a hinted key on this node: {error}"))
+    }
+}
+
 /// The reason a delivery round stopped early or delivered nothing.
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
@@ -228,8 +233,7 @@ impl Hints {
         let HintOptions { window, idempotency_window, rate } = options;
         let worker = registry.register("hints", "Delivers missed writes to replicas that are back up.", Some(rate));
         let rate = RateLimiter::new(&env, &worker, |rate| rate.min(BURST));
-        let targets = Mutex::default();
-        let permits = Semaphore::new(MAX_OBJECTS_IN_FLIGHT);
+
         let inner = Inner {
             env,
             replica,
@@ -240,8 +244,8 @@ impl Hints {
             idempotency_window,
             rate,
             worker,
-            targets,
-            permits,
+            targets: Mutex::default(),
+            permits: Semaphore::new(MAX_OBJECTS_IN_FLIGHT),
             bytes_in_flight: AtomicU64::new(0),
         };
         let this = Self { inner: Arc::new(inner) };
@@ -320,40 +324,40 @@ impl Hints {
         let mut bundles = Bundles::new(peers, RPC_TIMEOUT);
         let mut changes = peers.watch();
         let mut signal = worker.run_signal();
+
         while !self.finish_if_drained(target) {
             if worker.is_paused() {
                 self.update_status(target, |replaying| replaying.stage = HandoffStage::Paused);
                 worker.wait_if_paused().await;
             }
+
             changes.mark_unchanged();
             self.drop_expired_hints(target, &mut swept).await;
             let Some(replaced) = self.delivery_mode(target) else {
                 started = false;
                 self.redirect_hints(&bundles, target, &mut window, &mut redirect).await;
                 self.update_status(target, |replaying| replaying.stage = HandoffStage::Waiting);
-                tokio::select! {
-                    biased;
-                    _ = changes.changed() => {}
-                    () = env.clock.sleep(POLL_INTERVAL) => {}
-                }
+                let _ = env.timeout(POLL_INTERVAL, changes.changed()).await;
                 continue;
             };
+
             if !started {
                 started = true;
                 bundles = Bundles::new(peers, RPC_TIMEOUT);
                 self.update_status(target, |replaying| replaying.stage = HandoffStage::Starting);
                 let hints = self.inner.replica.hints().waiting(target).unwrap_or_default();
                 info!(%target, keys = hints.keys, bytes = hints.bytes, "starting hint delivery");
-                let micros = u64::try_from(MAX_START_DELAY.as_micros()).unwrap_or(u64::MAX);
-                env.clock.sleep(Duration::from_micros(env.entropy.below(micros))).await;
+                env.clock.sleep(Duration::from_micros(env.entropy.below(MAX_START_DELAY.as_micros() as u64))).await;
                 continue;
             }
+
             let stage = if replaced { HandoffStage::Replaced } else { HandoffStage::Replaying };
             self.update_status(target, |replaying| replaying.stage = stage);
             let round = {
                 let _run = worker.begin();
                 self.round(&bundles, target, &mut window, &mut at, false).await
             };
+
             match round {
                 Ok(()) => {
                     attempt = 0;
@@ -376,7 +380,7 @@ impl Hints {
                         replaying.stage = HandoffStage::BackingOff;
                         replaying.trouble = Some(reason.to_string());
                     });
-                    worker.wait_for_next_run(&mut signal, RETRY_BACKOFF.delay(attempt, env.entropy.u64())).await;
+                    worker.wait_for_next_run(&mut signal, env.backoff(RETRY_BACKOFF, attempt)).await;
                     attempt += 1;
                 }
             }
@@ -390,9 +394,10 @@ impl Hints {
             return None;
         }
         let snapshot = self.inner.layout_manager.snapshot()?;
-        let member = |layout: &crate::protocol::ring::Layout| layout.member_by_store(target).is_some();
-        let gone = snapshot.chain.removed_stores().contains(&target) || !snapshot.chain.live().iter().any(member);
-        if gone { Some(true) } else { self.inner.peers.up().is_up(target).then_some(false) }
+        if snapshot.is_removed(target) || snapshot.chain.member(target).is_none() {
+            return Some(true);
+        }
+        self.inner.peers.up().is_up(target).then_some(false)
     }
 
     /// Redirects a down target's hints for keys it no longer owns, and drops those of purged buckets. Runs after each
@@ -409,6 +414,7 @@ impl Hints {
         if breaks(bugs::SKIP_HINT_REPLAY) || breaks(bugs::KEEP_HINTS_FOR_FORMER_OWNER) {
             return;
         }
+
         let Some(snapshot) = layout_manager.snapshot() else { return };
         let now = env.clock.now();
         let live = snapshot.live();
@@ -418,18 +424,20 @@ impl Hints {
         if redirect.scans_left == 0 || now < redirect.at {
             return;
         }
+
         let _run = worker.begin();
         match self.round(bundles, target, window, &mut Bytes::new(), true).await {
             Ok(()) => {
-                (redirect.scans_left, redirect.at, redirect.attempt) =
-                    (redirect.scans_left - 1, now + LATE_HINT_DELAY, 0)
+                redirect.scans_left -= 1;
+                redirect.at = now + LATE_HINT_DELAY;
+                redirect.attempt = 0;
             }
             Err(reason) => {
                 debug!(%target, why = %reason, "cannot redirect hints to the current replicas; will retry");
                 worker.record_error(format!("cannot redirect the hints for {}: {reason}", snapshot.chain.name(target)));
                 metrics.hints.failures.inc();
                 self.update_status(target, |replaying| replaying.trouble = Some(reason.to_string()));
-                redirect.at = now + RETRY_BACKOFF.delay(redirect.attempt, env.entropy.u64());
+                redirect.at = now + env.backoff(RETRY_BACKOFF, redirect.attempt);
                 redirect.attempt += 1;
             }
         }
@@ -460,11 +468,12 @@ impl Hints {
         let mut last = false;
         let mut unsent = None;
         let mut consecutive = 0;
-        let mut ended = 0_u64;
+        let mut has_succeeded = false;
         let mut failed = None;
         let mut queue: VecDeque<(Bytes, Hint)> = VecDeque::new();
         let mut sending = FuturesUnordered::new();
         let mut calls = FuturesUnordered::new();
+
         loop {
             let size = window.size().min(self.max_window(target));
             // Refill only when half the window is free, so that reads, remote merges and removals are batched.
@@ -497,11 +506,12 @@ impl Hints {
                 let carried = InFlightBytes::new(&self.inner.bytes_in_flight, &hint);
                 sending.push(self.send_one(bundles, target, stored, hint, carried));
             }
+
             let Some(sent) = bundles.drive(&mut sending, &mut calls).await else { break };
             match sent {
                 Ok(took) => {
                     consecutive = 0;
-                    ended += 1;
+                    has_succeeded = true;
                     took.into_iter().for_each(|took| window.on_answer(took));
                 }
                 Err(DeliveryError::Key(reason)) => {
@@ -518,6 +528,7 @@ impl Hints {
                     unsent.get_or_insert(RoundError::Delivery(reason));
                 }
             }
+
             if unsent.is_none() && self.inner.worker.is_paused() {
                 unsent = Some(RoundError::Paused);
             }
@@ -525,11 +536,16 @@ impl Hints {
                 unsent = Some(RoundError::TargetDown);
             }
         }
-        if unsent.is_some() {
+
+        if let Some(error) = unsent {
             *at = after;
+            return Err(error);
         }
-        // Report key failures if nothing succeeded, so that the caller backs off.
-        unsent.or(failed.filter(|_| ended == 0)).map_or(Ok(()), Err)
+        match failed {
+            // Report key failures if nothing succeeded, so that the caller backs off.
+            Some(error) if !has_succeeded => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the limit of a target's window, which keeps a degraded target from taking all the shared permits.
@@ -542,21 +558,20 @@ impl Hints {
     }
 
     async fn page(&self, target: StoreId, after: &Bytes) -> Result<HintPage, ReplicaError> {
-        self.retry_if_overloaded(|| self.inner.replica.hints_of(target, after.clone(), PAGE)).await
+        let replica = &self.inner.replica;
+        replica.retry_if_overloaded(|| replica.hints_of(target, after.clone(), PAGE)).await
     }
 
-    /// Retries `job` a limited number of times while the storage queue is full.
-    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
+    /// Removes a hint, unless it has changed since it was read.
+    async fn end_hint(
         &self,
-        job: impl Fn() -> F,
-    ) -> Result<T, ReplicaError> {
-        for _ in 0..MAX_OVERLOAD_RETRIES {
-            match job().await {
-                Err(ReplicaError::Overloaded) => self.inner.env.clock.sleep(OVERLOAD_BACKOFF).await,
-                done => return done,
-            }
-        }
-        Err(ReplicaError::Overloaded)
+        target: StoreId,
+        stored: &Bytes,
+        hint: &Hint,
+        reason: HintEnd,
+    ) -> Result<(), DeliveryError> {
+        let replica = &self.inner.replica;
+        Ok(replica.retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason)).await?)
     }
 
     /// Delivers, redirects or drops one hint. Returns the target's latency after a direct delivery.
@@ -568,213 +583,96 @@ impl Hints {
         hint: Hint,
         _carried: InFlightBytes<'_>,
     ) -> Result<Option<Duration>, DeliveryError> {
-        let Inner { env, replica, layout_manager, metrics, .. } = &*self.inner;
-        let local_error =
-            |error: ReplicaError| DeliveryError::Key(format!("cannot access a hinted key on this node: {error}"));
-        let end = async |reason: HintEnd| {
-            let ended =
-                self.retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason)).await;
-            ended.map_err(local_error)
-        };
+        let Inner { env, replica, layout_manager, .. } = &*self.inner;
+        let discard =
+            async |reason| self.end_hint(target, &stored, &hint, HintEnd::Dropped(reason)).await.map(|()| None);
+        let not_in_cluster = || DeliveryError::Owner("this node is not in a cluster".into());
+
         if hint.kept.is_some() && replica.snapshot_in_progress() {
             return Err(DeliveryError::Owner("a snapshot is in progress".into()));
         }
         if self.is_too_old(&hint) {
-            return end(HintEnd::Dropped(HintDropReason::TooOld)).await.map(|()| None);
+            return discard(HintDropReason::TooOld).await;
         }
-        let Some((id, generation)) = name_of(&stored) else {
-            return end(HintEnd::Dropped(HintDropReason::Gone)).await.map(|()| None);
-        };
-        let Some(layout) = layout_manager.newest() else {
-            return Err(DeliveryError::Owner("this node is not in a cluster".into()));
-        };
+        let Some((id, generation)) = name_of(&stored) else { return discard(HintDropReason::Gone).await };
+
+        let layout = layout_manager.newest().ok_or_else(not_in_cluster)?;
         let settings = layout.settings(&id.bucket);
         if generation < settings.generation {
-            keep_if_stranded(replica, settings, &id, generation, &hint).await.map_err(local_error)?;
-            return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
+            keep_if_stranded(replica, settings, &id, generation, &hint).await?;
+            return discard(HintDropReason::Purged).await;
         }
-        let place = Place::of(layout.grid(), &id, generation);
-        let partition = place.partition;
+
         // A leaving node would take its stranded keys with it, so there the hint stays and blocks the change.
+        let place = Place::of(layout.grid(), &id, generation);
         let me = layout.member_by_store(replica.identity().store());
         let is_staying = me.is_some_and(|index| layout.member(index).weight > 0);
-        if is_staying && hint.predates(replica.highest_known_sealed(partition)) {
+        if is_staying && hint.predates(replica.highest_known_sealed(place.partition)) {
             strand_rejected(replica, id, &hint).await?;
-            return end(HintEnd::Dropped(HintDropReason::TooOld)).await.map(|()| None);
+            return discard(HintDropReason::TooOld).await;
         }
+
         // Hold the permit from loading the object until it is sent.
-        let Ok(_guard) = self.inner.permits.acquire().await else { return Ok(None) };
-        // Take the GC epoch before reading. Data that is no longer owned keeps its recorded epoch, regardless of newer
-        // layouts.
-        let owns = layout_manager
-            .snapshot()
-            .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, &id, snapshot.me).is_empty());
-        let whole = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
-        let read = if whole { replica.epoch(partition).0 } else { replica.unowned_epoch(partition).0 };
-        let own = match &hint {
-            Hint { kept: Some(_), refers: false, .. } => None,
-            Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
-            _ => self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await.map_err(local_error)?,
-        };
+        let Ok(_permit) = self.inner.permits.acquire().await else { return Ok(None) };
         let rules = settings.kind().merge_rules(self.inner.idempotency_window);
-        // A merged object has the lower of the two epochs.
-        let epoch = match (&hint.kept, &own) {
-            (Some(kept), None) => kept.epoch,
-            (kept, _) => kept.as_ref().map_or(read, |kept| kept.epoch.min(read)),
-        };
-        let found = match (hint.kept.as_ref().map(|kept| kept.record.clone()), own) {
-            (Some(kept), Some(own)) => Some(merge_records(kept, own, &rules)?),
-            (kept, own) => kept.or(own),
-        };
-        let Some(record) = found else {
-            return end(HintEnd::Dropped(HintDropReason::Gone)).await.map(|()| None);
+        let Some((record, epoch)) = self.load_object(&place, &id, &hint, &rules).await? else {
+            return discard(HintDropReason::Gone).await;
         };
         self.inner.rate.pace(record.len() as u64).await;
+
         // Register as in flight before reading the layouts.
         let guard = layout_manager.in_flight().take();
-        let Some(snapshot) = layout_manager.snapshot() else {
-            return Err(DeliveryError::Owner("this node is not in a cluster".into()));
-        };
+        let snapshot = layout_manager.snapshot().ok_or_else(not_in_cluster)?;
         let settings = snapshot.newest().settings(&id.bucket);
         if generation < settings.generation {
             // The bucket was purged during the wait.
-            keep_if_stranded(replica, settings, &id, generation, &hint).await.map_err(local_error)?;
-            return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
+            keep_if_stranded(replica, settings, &id, generation, &hint).await?;
+            return discard(HintDropReason::Purged).await;
         }
-        let target_of = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+
         let flush = hint.owed && !env.buggify.breaks(bugs::REPLAY_SKIPS_FLUSH);
-        let write = Write { target: target_of, record: record.clone(), epoch, flush, repair: true };
-        let sent = env.clock.now();
-        let owns = !layouts_owning(&snapshot, partition, &id, target).is_empty();
-        let took = if hint.kept.is_some() && (!owns || snapshot.chain.live().len() > 1) {
-            for owner in self.broadcast_value_hint(bundles, &snapshot, &place, &id, target, &write).await? {
-                let place = place.clone();
-                let record = record.clone();
-                let epoch = write.epoch;
-                let sealed = replica.highest_known_sealed(partition);
-                let since = Some(hint.since);
-                let keep = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since };
-                self.retry_if_overloaded(|| replica.store_value_hint(keep.clone())).await.map_err(local_store_error)?;
-            }
-            None
-        } else if !owns {
-            let missed = self.send_to_owners(bundles, &snapshot, partition, &id, target, &write).await;
-            if !missed.is_empty() {
-                let digest = digest_of_record(&record);
-                let leave =
-                    || replica.store_reference_hints_since(place.clone(), digest, missed.clone(), Some(hint.since));
-                self.retry_if_overloaded(leave).await.map_err(local_error)?;
-            }
-            None
-        } else {
-            self.send(bundles, &snapshot, partition, &id, target, write).await?;
-            metrics.hints.bytes.inc_by(record.len() as u64);
-            Some(env.clock.now().since(sent))
-        };
+        let write = Write { target: target_of(&id, generation), record, epoch, flush, repair: true };
+        let delivery = Delivery { inner: &self.inner, bundles, snapshot: &snapshot, target, place, id, write };
+        let took = delivery.run(&hint, rules).await?;
+
         // Keep the guard until the hint is removed, since delivery covered only these layouts.
-        end(HintEnd::Replayed).await?;
+        self.end_hint(target, &stored, &hint, HintEnd::Replayed).await?;
         drop(guard);
         self.update_status(target, |replaying| replaying.replayed += 1);
         Ok(took)
     }
 
-    /// Sends a value hint to all replicas in all live layouts. Fails if `target` is still a replica and does not accept
-    /// it. Returns the other replicas that failed and need their own hint.
-    async fn broadcast_value_hint(
+    /// Returns the record that a hint stands for, if it still exists, and its GC epoch.
+    async fn load_object(
         &self,
-        bundles: &Bundles,
-        snapshot: &LayoutSnapshot,
         place: &Place,
         id: &ObjectId,
-        target: StoreId,
-        write: &Write,
-    ) -> Result<Vec<StoreId>, DeliveryError> {
-        let replica = &self.inner.replica;
-        let settings = snapshot.newest().settings(&id.bucket);
-        let class = snapshot.newest().class_of(settings);
-        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
-        if !layouts_owning(snapshot, place.partition, id, snapshot.me).is_empty() {
-            let record = write.record.clone();
-            let flush = write.flush;
-            let cause = MergeCause::Repair;
-            let epoch = Epoch(write.epoch);
-            let merge = MergeRequest { place: place.clone(), record, rules, class, flush, cause, epoch };
-            self.retry_if_overloaded(|| replica.merge(merge.clone())).await.map_err(local_store_error)?;
-        }
-        let owns = !layouts_owning(snapshot, place.partition, id, target).is_empty();
-        if owns {
-            self.send(bundles, snapshot, place.partition, id, target, write.clone()).await?;
-        }
-        Ok(self.send_to_owners(bundles, snapshot, place.partition, id, target, write).await)
-    }
+        hint: &Hint,
+        rules: &MergeRules,
+    ) -> Result<Option<(Bytes, u64)>, DeliveryError> {
+        let Inner { env, replica, layout_manager, .. } = &*self.inner;
 
-    /// Sends an object to its replicas in all live layouts, except this node, `target` and removed nodes. Returns those
-    /// that failed.
-    async fn send_to_owners(
-        &self,
-        bundles: &Bundles,
-        snapshot: &LayoutSnapshot,
-        partition: PartitionId,
-        id: &ObjectId,
-        target: StoreId,
-        write: &Write,
-    ) -> Vec<StoreId> {
-        let live = snapshot.chain.live().iter();
-        let owners =
-            live.flat_map(|layout| replicas_of(layout, partition, Some(&id.bucket)).stores().collect::<Vec<_>>());
-        let all = self.inner.env.buggify.breaks(bugs::HINT_REMOVED_STORES);
-        let ended = |owner: &StoreId| !all && snapshot.chain.removed_stores().contains(owner);
-        let mut owners: Vec<StoreId> =
-            owners.filter(|owner| *owner != snapshot.me && *owner != target && !ended(owner)).collect();
-        owners.sort_unstable();
-        owners.dedup();
-        let sends = owners.iter().map(|owner| self.send(bundles, snapshot, partition, id, *owner, write.clone()));
-        let sent = join_all(sends).await;
-        owners.into_iter().zip(sent).filter(|(_, sent)| sent.is_err()).map(|(owner, _)| owner).collect()
-    }
+        // Take the GC epoch before reading. Data that is no longer owned keeps its recorded epoch, regardless of newer
+        // layouts.
+        let partition = place.partition;
+        let owns = layout_manager
+            .snapshot()
+            .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, id, snapshot.me).is_empty());
+        let is_current = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
+        let epoch = if is_current { replica.epoch(partition).0 } else { replica.unowned_epoch(partition).0 };
 
-    /// Sends an object to a replica, which must accept it in every live layout in which it owns it.
-    async fn send(
-        &self,
-        bundles: &Bundles,
-        snapshot: &LayoutSnapshot,
-        partition: PartitionId,
-        id: &ObjectId,
-        to: StoreId,
-        write: Write,
-    ) -> Result<(), DeliveryError> {
-        let layout_manager = &self.inner.layout_manager;
-        let flush = write.flush;
-        let mut layouts = snapshot.live();
-        layouts.reverse();
-        let sent = bundles.send(Destination { to, layouts }, write);
-        let sent = yield_to_layout_change(layout_manager, &self.inner.peers, to, snapshot.newest().version(), sent);
-        let is_layout_mismatch = match sent.await {
-            Ok(Some(ReplyBody::Written(written))) if flush && !written.flushed => {
-                return Err(DeliveryError::Key("the target accepted the write but did not flush it".into()));
-            }
-            Ok(Some(ReplyBody::Written(written))) => {
-                if layouts_owning(snapshot, partition, id, to).iter().all(|version| written.layouts.contains(version)) {
-                    return Ok(());
-                }
-                "the target has dropped a layout that is still live on this node".to_owned()
-            }
-            Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
-                RefusalCode::Layout | RefusalCode::NotOwner => refused.detail,
-                // These affect only this key. The next round reads it again, under a newer GC epoch if need be.
-                RefusalCode::Syncing | RefusalCode::Damaged | RefusalCode::Malformed | RefusalCode::Sealed => {
-                    return Err(DeliveryError::Key(refused.detail));
-                }
-                _ => return Err(DeliveryError::Owner(refused.detail)),
-            },
-            Ok(_) => return Err(DeliveryError::Key("the target sent an unexpected reply".into())),
-            Err(error) => return Err(DeliveryError::Owner(error.to_string())),
+        let own = match hint {
+            Hint { kept: Some(_), refers: false, .. } => None,
+            Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
+            _ => replica.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?,
         };
-        // Exchange layouts with the target, since either node may be out of date.
-        if let Err(reason) = layout_manager.catch_up(to, 0).await {
-            debug!(%to, why = %reason, "cannot fetch layouts from the replica that refused a hint");
-        }
-        Err(DeliveryError::Key(is_layout_mismatch))
+
+        Ok(match (&hint.kept, own) {
+            // A merged object has the lower of the two epochs.
+            (Some(kept), Some(own)) => Some((merge_records(kept.record.clone(), own, rules)?, kept.epoch.min(epoch))),
+            (Some(kept), None) => Some((kept.record.clone(), kept.epoch)),
+            (None, own) => own.map(|own| (own, epoch)),
+        })
     }
 
     /// Returns whether a reference hint has outlived the hint window. Always false while the clock is unconfirmed.
@@ -794,42 +692,173 @@ impl Hints {
         if swept_recently || !self.is_too_old(&some) {
             return;
         }
+
         *swept = Some(now);
-        let mut after = Bytes::new();
-        loop {
-            // What fails is tried again with the next sweep.
-            let Ok(page) = self.page(target, &after).await else { return };
+        // What fails is tried again with the next sweep.
+        let mut pages =
+            Pages::new(Bytes::new(), |after| async move { self.page(target, &after).await }, |page| page.next.clone());
+        while let Ok(Some(page)) = pages.next().await {
             for (stored, hint) in page.entries.into_iter().filter(|(_, hint)| self.is_too_old(hint)) {
-                let reason = HintEnd::Dropped(HintDropReason::TooOld);
-                let ended = self
-                    .retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason))
-                    .await;
-                if ended.is_err() {
+                if self.end_hint(target, &stored, &hint, HintEnd::Dropped(HintDropReason::TooOld)).await.is_err() {
                     return;
                 }
             }
-            match page.next {
-                Some(next) => after = next,
-                None => return,
-            }
         }
+    }
+}
+
+/// The delivery of one hinted object under one set of live layouts.
+struct Delivery<'a> {
+    inner: &'a Inner,
+    bundles: &'a Bundles,
+    snapshot: &'a LayoutSnapshot,
+    target: StoreId,
+    place: Place,
+    id: ObjectId,
+    write: Write,
+}
+
+impl Delivery<'_> {
+    /// Returns the target's latency, if the object went only to it.
+    async fn run(&self, hint: &Hint, rules: MergeRules) -> Result<Option<Duration>, DeliveryError> {
+        let Inner { env, replica, metrics, .. } = self.inner;
+        let is_owner = self.is_owner(self.target);
+        if hint.kept.is_some() && (!is_owner || self.snapshot.chain.live().len() > 1) {
+            self.broadcast_value_hint(hint, rules).await?;
+            return Ok(None);
+        }
+
+        if is_owner {
+            let sent = env.clock.now();
+            self.send(self.target).await?;
+            metrics.hints.bytes.inc_by(self.write.record.len() as u64);
+            return Ok(Some(env.clock.now().since(sent)));
+        }
+
+        let missed = self.send_to_owners().await;
+        if !missed.is_empty() {
+            let digest = digest_of_record(&self.write.record);
+            let store =
+                || replica.store_reference_hints_since(self.place.clone(), digest, missed.clone(), Some(hint.since));
+            replica.retry_if_overloaded(store).await?;
+        }
+        Ok(None)
+    }
+
+    fn is_owner(&self, store: StoreId) -> bool {
+        !layouts_owning(self.snapshot, self.place.partition, &self.id, store).is_empty()
+    }
+
+    /// Sends a value hint to all replicas in all live layouts. Fails if the target is still a replica and does not
+    /// accept it. The other replicas that fail get their own hint.
+    async fn broadcast_value_hint(&self, hint: &Hint, rules: MergeRules) -> Result<(), DeliveryError> {
+        let Self { place, write: Write { record, epoch, flush, .. }, .. } = self;
+        let replica = &self.inner.replica;
+        if self.is_owner(self.snapshot.me) {
+            let newest = self.snapshot.newest();
+            let settings = newest.settings(&self.id.bucket);
+            let merge = MergeRequest {
+                place: place.clone(),
+                record: record.clone(),
+                rules: settings.kind().merge_rules(self.inner.idempotency_window),
+                class: newest.class_of(settings),
+                flush: *flush,
+                cause: MergeCause::Repair,
+                epoch: Epoch(*epoch),
+            };
+            replica.retry_if_overloaded(|| replica.merge(merge.clone())).await.map_err(local_store_error)?;
+        }
+
+        if self.is_owner(self.target) {
+            self.send(self.target).await?;
+        }
+
+        for owner in self.send_to_owners().await {
+            let sealed = replica.highest_known_sealed(place.partition);
+            let request = ValueHintRequest {
+                place: place.clone(),
+                owner,
+                record: record.clone(),
+                epoch: *epoch,
+                sealed,
+                rules,
+                flush: *flush,
+                since: Some(hint.since),
+            };
+            replica
+                .retry_if_overloaded(|| replica.store_value_hint(request.clone()))
+                .await
+                .map_err(local_store_error)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the object to its replicas in all live layouts, except this node, the target and removed nodes. Returns
+    /// those that failed.
+    async fn send_to_owners(&self) -> Vec<StoreId> {
+        let snapshot = self.snapshot;
+        let includes_removed = self.inner.env.buggify.breaks(bugs::HINT_REMOVED_STORES);
+        let mut owners = snapshot.live_owners(self.place.partition, Some(&self.id.bucket));
+        owners.retain(|&owner| {
+            owner != snapshot.me && owner != self.target && (includes_removed || !snapshot.is_removed(owner))
+        });
+
+        let sent = join_all(owners.iter().map(|owner| self.send(*owner))).await;
+        owners.into_iter().zip(sent).filter(|(_, sent)| sent.is_err()).map(|(owner, _)| owner).collect()
+    }
+
+    /// Sends the object to a replica, which must accept it in every live layout in which it owns it.
+    async fn send(&self, to: StoreId) -> Result<(), DeliveryError> {
+        let Inner { layout_manager, peers, .. } = self.inner;
+        let mut layouts = self.snapshot.live();
+        layouts.reverse();
+        let sent = self.bundles.send(Destination { to, layouts }, self.write.clone());
+        let sent = yield_to_layout_change(layout_manager, peers, to, self.snapshot.newest().version(), sent);
+
+        let layout_mismatch = match sent.await {
+            Ok(Some(ReplyBody::Written(written))) if self.write.flush && !written.flushed => {
+                return Err(DeliveryError::Key("the target accepted the write but did not flush it".into()));
+            }
+            Ok(Some(ReplyBody::Written(written))) => {
+                let needed = layouts_owning(self.snapshot, self.place.partition, &self.id, to);
+                if needed.iter().all(|version| written.layouts.contains(version)) {
+                    return Ok(());
+                }
+                "the target has dropped a layout that is still live on this node".to_owned()
+            }
+            Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
+                RefusalCode::Layout | RefusalCode::NotOwner => refused.detail,
+                // These affect only this key. The next round reads it again, under a newer GC epoch if need be.
+                RefusalCode::Syncing | RefusalCode::Damaged | RefusalCode::Malformed | RefusalCode::Sealed => {
+                    return Err(DeliveryError::Key(refused.detail));
+                }
+                _ => return Err(DeliveryError::Owner(refused.detail)),
+            },
+            Ok(_) => return Err(DeliveryError::Key("the target sent an unexpected reply".into())),
+            Err(error) => return Err(DeliveryError::Owner(error.to_string())),
+        };
+
+        // Exchange layouts with the target, since either node may be out of date.
+        if let Err(reason) = layout_manager.catch_up(to, 0).await {
+            debug!(%to, why = %reason, "cannot fetch layouts from the replica that refused a hint");
+        }
+        Err(DeliveryError::Key(layout_mismatch))
     }
 }
 
 /// Waits up to `timeout` for all hints created by `until` to be removed (a sync point), including any since merged
 /// with newer ones. Returns the remaining counts by target.
 pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Duration) -> BTreeMap<StoreId, u64> {
-    let give_up = env.clock.now() + timeout;
-    loop {
+    let mut remaining = BTreeMap::new();
+    let is_drained = || {
         let targets = replica.hints().targets().into_keys();
-        let left = targets.map(|target| (target, replica.hints().count_created_until(target, until)));
-        let left: BTreeMap<StoreId, u64> = left.filter(|(_, count)| *count > 0).collect_map();
-        let now = env.clock.now();
-        if left.is_empty() || now >= give_up {
-            return left;
-        }
-        env.clock.sleep(OVERLOAD_BACKOFF.min(give_up.since(now))).await;
-    }
+        let counts = targets.map(|target| (target, replica.hints().count_created_until(target, until)));
+        remaining = counts.filter(|(_, count)| *count > 0).collect_map();
+        remaining.is_empty()
+    };
+
+    env.deadline_in(timeout).wait_until(SYNC_POINT_INTERVAL.min(timeout), is_drained).await;
+    remaining
 }
 
 fn local_store_error(error: ReplicaError) -> DeliveryError {
@@ -876,10 +905,9 @@ fn merge_records(kept: Bytes, own: Bytes, rules: &MergeRules) -> Result<Bytes, D
 
 /// Returns the live layout versions in which `store` owns the object.
 fn layouts_owning(snapshot: &LayoutSnapshot, partition: PartitionId, id: &ObjectId, store: StoreId) -> Vec<u64> {
-    if snapshot.chain.removed_stores().contains(&store) {
+    if snapshot.is_removed(store) {
         return Vec::new();
     }
-    let owns =
-        |layout: &&crate::protocol::ring::Layout| replicas_of(layout, partition, Some(&id.bucket)).contains(store);
-    snapshot.chain.live().iter().filter(owns).map(crate::protocol::ring::Layout::version).collect()
+    let owns = |layout: &&Layout| replicas_of(layout, partition, Some(&id.bucket)).contains(store);
+    snapshot.chain.live().iter().filter(owns).map(Layout::version).collect()
 }

@@ -29,6 +29,7 @@ async fn run(context: NodeContext, worker: Worker) {
             Err(ReplicaError::Stopping) => return,
             Err(error) => worker.record_error(error.to_string()),
         }
+
         let needs_recheck = result.is_err() || !LocalIndexes(&context.replica).all().is_empty();
         tokio::select! {
             biased;
@@ -46,6 +47,7 @@ async fn work(context: &NodeContext, worker: &Worker) -> Result<(), ReplicaError
     let mut running = None;
     while let Some(layout) = layout_manager.newest() {
         replica.retry_if_overloaded(|| indexes.follow(&layout)).await?;
+
         let mut due = indexes.all();
         due.retain(|index| indexes.has_work(index));
         let passed = due.iter().filter_map(|index| match index.phase() {
@@ -54,11 +56,14 @@ async fn work(context: &NodeContext, worker: &Worker) -> Result<(), ReplicaError
         });
         let passed: Vec<u64> = passed.collect();
         metrics.indexes.building.set(passed.len() as i64);
+
         if due.is_empty() || worker.is_paused() {
             break;
         }
+
         running.get_or_insert_with(|| worker.begin());
         worker.progress(passed.iter().sum(), passed.len() as u64 * u64::from(layout.grid().q()));
+
         let mut has_advanced = false;
         for index in &due {
             let began = env.clock.now();

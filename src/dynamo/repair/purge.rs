@@ -59,6 +59,7 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) -> Result<
             done.insert(bucket, (generation, class));
         }
     }
+
     let description = "Deletes the data of purged buckets, and updates Merkle trees after a bucket's n changes.";
     let worker = registry.register("purging", description, None);
     context.env.tasks.spawn(finish_moves(context.clone(), worker.clone()));
@@ -82,6 +83,7 @@ impl Purger {
                 again = (2 * again).min(MAX_RETRY_DELAY);
                 continue;
             }
+
             again = RETRY_DELAY;
             tokio::select! {
                 biased;
@@ -100,6 +102,7 @@ impl Purger {
         let wanted: Vec<(Bucket, PurgeState)> = buckets
             .map(|(bucket, settings)| (bucket.clone(), (settings.generation, layout.class_of(settings))))
             .collect();
+
         let mut classes: BTreeMap<Bucket, u16> = BTreeMap::new();
         // A placeholder's N cannot change without a new generation.
         let may_differ = |(bucket, wanted): &&(Bucket, PurgeState)| {
@@ -107,16 +110,21 @@ impl Purger {
         };
         for (bucket, (_, class)) in wanted.iter().filter(may_differ) {
             classes.insert(bucket.clone(), *class);
-            classes.extend(layout.settings(bucket).has_transactions().then(|| (bucket.hidden(), *class)));
+            if layout.settings(bucket).has_transactions() {
+                classes.insert(bucket.hidden(), *class);
+            }
         }
+
         let classes = Arc::new(classes);
         let mut elsewhere = BTreeSet::new();
-        for partition in layout.grid().partitions().filter(|_| !classes.is_empty()) {
-            let hung = self
-                .replica
-                .retry_if_overloaded(|| self.replica.misclassified_buckets(partition, Arc::clone(&classes)));
-            elsewhere.extend(hung.await?.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
+        if !classes.is_empty() {
+            for partition in layout.grid().partitions() {
+                let find = || self.replica.misclassified_buckets(partition, Arc::clone(&classes));
+                let found = self.replica.retry_if_overloaded(find).await?;
+                elsewhere.extend(found.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
+            }
         }
+
         let is_due = |(bucket, wanted): &(Bucket, PurgeState)| {
             self.done.get(bucket).unwrap_or(&untouched) != wanted || elsewhere.contains(bucket)
         };
@@ -129,13 +137,16 @@ impl Purger {
         if snapshot.view().own().ack < layout.version() || self.completed_layout == layout.version() {
             return Ok(());
         }
+
         // An operator waits for these, and deleting is slow.
         StrandedKeys(&self.replica).keep_isolated_writes(layout).await?;
         let due = self.pending_buckets(layout).await?;
+
         let left = &self.metrics.replica.purging;
         left.set(i64::try_from(due.len()).unwrap_or(i64::MAX));
-        let _run = (!due.is_empty()).then(|| self.worker.begin());
+        let _run = if due.is_empty() { None } else { Some(self.worker.begin()) };
         let total = due.len() as u64;
+
         for (bucket, (generation, class)) in &due {
             // An old generation is cheaper to delete than to move.
             let earlier = self.done.get(bucket).map_or(layout.spec().default_bucket.generation, |done| done.0);
@@ -143,6 +154,7 @@ impl Purger {
                 self.begin_moves(layout, bucket, *class).await?;
             }
         }
+
         for (done, (bucket, wanted)) in (0..).zip(due) {
             self.worker.progress(done, total);
             let mut dropped = self.purge_bucket(layout, &bucket, wanted.0).await?;
@@ -150,10 +162,10 @@ impl Purger {
             if wanted.0 > 1 || layout.settings(&bucket).has_transactions() {
                 dropped += self.purge_bucket(layout, &bucket.hidden(), wanted.0).await?;
             }
+
             self.begin_moves(layout, &bucket, wanted.1).await?;
-            while self.replica.next_moving_bucket().is_some() {
-                self.env.clock.sleep(RETRY_DELAY).await;
-            }
+            self.env.no_deadline().wait_until(RETRY_DELAY, || self.replica.next_moving_bucket().is_none()).await;
+
             let key = Bytes::from([meta_keys::PURGED, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
             self.replica.persist_meta(vec![(key, value.into())]).await?;
@@ -171,15 +183,15 @@ impl Purger {
         let mut dropped = 0;
         for partition in layout.grid().partitions() {
             self.worker.wait_if_paused().await;
-            while self.replica.snapshot_in_progress() {
-                self.env.clock.sleep(RETRY_DELAY).await;
-            }
+            self.env.no_deadline().wait_until(RETRY_DELAY, || !self.replica.snapshot_in_progress()).await;
+
             if bucket.parent().is_none() {
                 let stranded = StrandedKeys(&self.replica);
                 self.replica
                     .retry_if_overloaded(|| stranded.keep_hidden(partition, bucket, layout.settings(bucket)))
                     .await?;
             }
+
             let mut next = Some(PurgeCursor::default());
             while let Some(cursor) = next {
                 let began = self.env.clock.now();

@@ -33,7 +33,11 @@ async fn run_log_trimming(node: NodeContext) {
     let tracker = node.replica.health().disk_space();
     loop {
         node.env.clock.sleep(POLL_INTERVAL).await;
-        let Some((space, _)) = tracker.space().filter(|_| tracker.is_under_pressure()) else { continue };
+        if !tracker.is_under_pressure() {
+            continue;
+        }
+
+        let Some((space, _)) = tracker.space() else { continue };
         let feeds = node.layout_manager.newest().map_or(0, |layout| layout.feeds().count() as u64);
         let all_bytes = (space.total / LIMIT_DIVISOR).max(space.free / FREE_SPACE_DIVISOR);
         let Some(max_bytes) = all_bytes.checked_div(feeds) else { continue };
@@ -48,6 +52,7 @@ async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
     loop {
         node.env.clock.sleep(EXPIRY_INTERVAL).await;
         let Some(layout) = node.layout_manager.newest() else { continue };
+
         let reports: Vec<_> = layout.members().iter().map(|member| gossiper.memory_of(member.node)).collect();
         let mut is_pressed = tracker.is_under_pressure();
         let latest = node.peers.clock().now().known().unwrap_or(Wall(u64::MAX));
@@ -56,6 +61,7 @@ async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
             is_pressed |= report.is_under_pressure;
             tracker.pressure().forget_until(report.forgotten_until.min(latest));
         }
+
         // A member with a disk, or of an older release, relies on the whole grace period in a GC round.
         tracker.pressure().set_collects_early(is_pressed && reports.iter().all(Option::is_some));
         if is_pressed && let Err(error) = expire_all(&node, &layout).await {

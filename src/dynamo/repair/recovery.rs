@@ -27,16 +27,17 @@ use bytes::Bytes;
 use tracing::{debug, info, warn};
 
 use self::cursors::Cursors;
-use super::error::RepairError;
+use super::error::{RepairError, accepted};
 use super::failures::Failures;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
-use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::peers::{Peers, Rank, target_of};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Quarantined, Replica, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
 use crate::platform::env::{Env, bugs};
+use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{
-    BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, ReplyBody, RequestBody, Target,
+    BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, Reply, ReplyBody, RequestBody, Target,
 };
 use crate::protocol::causality::{Object, decode_object, encode_object};
 use crate::protocol::gc::Epoch;
@@ -174,11 +175,13 @@ impl RecoveryWorker {
         loop {
             self.worker.wait_if_paused().await;
             changes.mark_unchanged();
+
             let before = (self.done.keys.load(Ordering::Relaxed), self.done.partitions.load(Ordering::Relaxed));
             {
-                let _run = (!self.replica.health().is_healthy()).then(|| self.worker.begin());
+                let _run = if self.replica.health().is_healthy() { None } else { Some(self.worker.begin()) };
                 self.round().await;
             }
+
             let after = (self.done.keys.load(Ordering::Relaxed), self.done.partitions.load(Ordering::Relaxed));
             if after != before {
                 info!(
@@ -187,6 +190,7 @@ impl RecoveryWorker {
                     "finished recovering keys and partitions"
                 );
             }
+
             if self.replica.health().is_healthy() {
                 again = MIN_RETRY_DELAY;
                 // The replica outlives this task, so the sender is never gone while it waits.
@@ -210,6 +214,7 @@ impl RecoveryWorker {
             tried += 1;
             self.worker.wait_if_paused().await;
         };
+
         let mut failures = Failures::default();
         for partition in self.healthy_sources_first(unsynced) {
             next().await;
@@ -219,6 +224,7 @@ impl RecoveryWorker {
             }
         }
         failures.log("cannot resync partitions; will retry");
+
         let mut keys: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
         for (partition, stored) in self.replica.health().quarantined() {
             keys.entry(partition).or_default().push(stored);
@@ -257,22 +263,20 @@ impl RecoveryWorker {
             let in_flight = self.layout_manager.in_flight();
             in_flight.wait_for_quorums(partition, in_flight.latest_sequence(partition)).await;
         }
+
         if self.env.buggify.breaks(bugs::RECOVERY_SKIPS_PEER_BARRIER) {
             return others.into_iter().map(|store| (store, Ok(()))).collect();
         }
-        let version = self.newest().map_or(0, |layout| layout.version());
+
+        let version = self.layout_manager.newest_version();
         let query = async |store: StoreId| {
             let mut until = 0;
             loop {
                 let settle = RequestBody::Settle(BarrierRequest { partition: partition.0, until });
-                match self.peers.call(store, settle, version, RPC_TIMEOUT).await.map(|reply| reply.into_body()) {
-                    Ok(Some(ReplyBody::Settled(settled))) if settled.counting => until = settled.until,
-                    Ok(Some(ReplyBody::Settled(_))) => return Ok(()),
-                    Ok(Some(ReplyBody::Refused(refused))) => {
-                        return Err(self.peer_error(store, RepairError::Refused(refused.detail)));
-                    }
-                    Ok(_) => return Err(self.peer_error(store, RepairError::UnexpectedReply)),
-                    Err(error) => return Err(self.peer_error(store, error.into())),
+                match self.accept_reply(store, self.peers.call(store, settle, version, RPC_TIMEOUT).await)? {
+                    ReplyBody::Settled(settled) if settled.counting => until = settled.until,
+                    ReplyBody::Settled(_) => return Ok(()),
+                    _ => return Err(self.peer_error(store, RepairError::UnexpectedReply)),
                 }
             }
         };
@@ -286,21 +290,18 @@ impl RecoveryWorker {
         let Some(snapshot) = self.layout_manager.snapshot() else { return Vec::new() };
         let mut others = BTreeSet::new();
         for bucket in placements(snapshot.chain.live()) {
-            let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
-            let owners: BTreeSet<StoreId> = lists.flat_map(|list| list.stores().collect::<Vec<_>>()).collect();
+            let owners = snapshot.live_owners(partition, bucket.as_ref());
             if owners.contains(&snapshot.me) {
                 others.extend(owners);
             }
         }
-        others.retain(|store| *store != snapshot.me && !snapshot.chain.removed_stores().contains(store));
+        others.retain(|store| *store != snapshot.me && !snapshot.is_removed(*store));
         others.into_iter().collect()
     }
 
     /// Returns a bucket's replicas in a partition, across all live layouts.
     fn owners(&self, partition: PartitionId, bucket: &Bucket) -> BTreeSet<StoreId> {
-        let Some(snapshot) = self.layout_manager.snapshot() else { return BTreeSet::new() };
-        let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, Some(bucket)));
-        lists.flat_map(|list| list.stores().collect::<Vec<_>>()).collect()
+        self.layout_manager.snapshot().map(|snapshot| snapshot.live_owners(partition, Some(bucket))).unwrap_or_default()
     }
 
     /// Returns the other replicas in the oldest live layout. Only they are sure to be fully populated; replicas added
@@ -309,13 +310,18 @@ impl RecoveryWorker {
         let Some(snapshot) = self.layout_manager.snapshot() else { return BTreeSet::new() };
         let mut owners: BTreeSet<StoreId> =
             replicas_of(&snapshot.chain.live()[0], partition, Some(bucket)).stores().collect();
-        owners.retain(|store| *store != snapshot.me && !snapshot.chain.removed_stores().contains(store));
+        owners.retain(|store| *store != snapshot.me && !snapshot.is_removed(*store));
         owners
     }
 
     /// Prefixes an error with the name of the peer that caused it.
     fn peer_error(&self, store: StoreId, error: RepairError) -> RepairError {
         RepairError::Peer(self.layout_manager.name(store), Box::new(error))
+    }
+
+    /// Like [`accepted`], but names the peer in the error.
+    fn accept_reply(&self, from: StoreId, reply: Result<Reply, CallError>) -> Result<ReplyBody, RepairError> {
+        accepted(reply).map_err(|error| self.peer_error(from, error))
     }
 
     fn live(&self) -> Vec<u64> {
@@ -328,6 +334,7 @@ impl RecoveryWorker {
 
     async fn resync_partition(&self, partition: PartitionId) -> Result<(), RepairError> {
         let Some(resync_token) = self.replica.health().resync_token(partition) else { return Ok(()) };
+
         let live = self.live();
         let others = self.other_replicas(partition);
         let missing: Vec<StoreId> = {
@@ -343,6 +350,7 @@ impl RecoveryWorker {
                 .map(|(_, whole)| whole);
             others.iter().copied().filter(|store| whole.is_none_or(|whole| !whole.contains(store))).collect()
         };
+
         if !missing.is_empty() {
             self.wait_for_open_quorums(partition).await.into_values().collect::<Result<(), _>>()?;
             let gc_sources = self.adopt_sealed_epoch(partition, &others).await?;
@@ -351,6 +359,7 @@ impl RecoveryWorker {
                 return Err(RepairError::RolledBack);
             }
         }
+
         let cursors = Cursors::load(&self.replica, partition, resync_token, &live).await?;
         let results = join_all(missing.iter().map(|store| self.copy(partition, *store, &cursors))).await;
         let mut failed = None;
@@ -363,6 +372,7 @@ impl RecoveryWorker {
         if let Some(reason) = failed {
             return Err(reason);
         }
+
         if self.live() != live {
             return Err(RepairError::LayoutChanged);
         }
@@ -370,6 +380,7 @@ impl RecoveryWorker {
         if promises && self.replica.health().is_rolled_back(partition) {
             self.relearn_fallback_epochs(partition).await?;
         }
+
         if !self.replica.mark_synced(partition, resync_token).await? {
             return Err(RepairError::ResyncRestarted);
         }
@@ -390,16 +401,9 @@ impl RecoveryWorker {
         let held = inventory.map(|(inventory, _)| inventory.encode()).unwrap_or_default();
         let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held };
         let version = self.newest()?.version();
-        match self
-            .peers
-            .call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT)
-            .await
-            .map(|reply| reply.into_body())
-        {
-            Ok(Some(ReplyBody::Page(page))) => Ok(page),
-            Ok(Some(ReplyBody::Refused(refused))) => Err(self.peer_error(from, RepairError::Refused(refused.detail))),
-            Ok(_) => Err(self.peer_error(from, RepairError::UnexpectedReply)),
-            Err(error) => Err(self.peer_error(from, error.into())),
+        match self.accept_reply(from, self.peers.call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT).await)? {
+            ReplyBody::Page(page) => Ok(page),
+            _ => Err(self.peer_error(from, RepairError::UnexpectedReply)),
         }
     }
 
@@ -411,6 +415,7 @@ impl RecoveryWorker {
             self.replica.wait_for_compaction().await;
             // Register as in flight, which delays acknowledging newer layouts.
             let _guard = self.layout_manager.in_flight().take();
+
             let page = self.page(partition, from, after).await?;
             if self.replica.missed_sealed_epoch(partition, Epoch(page.sealed)) {
                 return Err(RepairError::RolledBack);
@@ -422,21 +427,18 @@ impl RecoveryWorker {
             if page.epoch < self.replica.sealed(partition).0 {
                 return Err(self.peer_error(from, RepairError::SourceMissedGcRound));
             }
+
             let requests =
                 merge_requests(&self.newest()?, self.window, page.entries, Epoch(page.epoch), MergeCause::Anew)?;
             // Quarantined keys are recovered separately. A restart forgets them, so the cursor must not pass one.
             has_skipped |= self.replica.merge_many(&requests).await? != Quarantined(0);
+
             let Some(next) = page.next else { return Ok(()) };
             if !has_skipped {
                 cursors.advance(from, &next).await?;
             }
             after = next;
         }
-    }
-
-    async fn merge(&self, target: Target, record: Bytes, epoch: Epoch, cause: MergeCause) -> Result<(), ReplicaError> {
-        let layout = self.newest().map_err(|error| ReplicaError::Malformed(error.to_string()))?;
-        merge_into(&self.replica, &layout, self.window, target, record, epoch, cause).await
     }
 
     async fn recover_key(
@@ -454,7 +456,8 @@ impl RecoveryWorker {
         if complete.is_empty() && !accepts {
             return Err(RepairError::NoOtherReplica(partition));
         }
-        let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+
+        let target = target_of(&id, generation);
         let copies = join_all(others.iter().map(|store| self.read_from_peer(*store, target.clone()))).await;
         let seals = copies.iter().filter_map(PeerCopy::epochs).map(|[_, sealed]| sealed);
         let sealed = seals.fold(self.replica.sealed(partition), Epoch::max);
@@ -464,6 +467,7 @@ impl RecoveryWorker {
         } else {
             BTreeSet::new()
         };
+
         let layout = self.newest()?;
         let rules = layout.settings(&id.bucket).kind().merge_rules(self.window);
         let mut merged = Object::new();
@@ -472,6 +476,7 @@ impl RecoveryWorker {
         let mut damaged = false;
         // A merged object has the lowest epoch of its inputs.
         let mut min = self.replica.epoch(partition);
+
         for (theirs, from) in copies.into_iter().zip(&others) {
             // Replicas of this bucket must have finished their open quorums, unless they are unreachable and loss is
             // accepted.
@@ -496,9 +501,11 @@ impl RecoveryWorker {
                 PeerCopy::Unknown => return Err(self.peer_error(*from, RepairError::SourceUnavailable)),
             }
         }
+
         if self.live() != live {
             return Err(RepairError::LayoutChanged);
         }
+
         // A copy read before the last seal may contain collected data. Ignore it if it adds nothing, because its
         // replica may itself be waiting for this key.
         for (object, epoch) in old {
@@ -508,6 +515,7 @@ impl RecoveryWorker {
                 min = min.min(epoch);
             }
         }
+
         if min < sealed && !self.env.buggify.breaks(bugs::RECOVERY_SPANS_SEAL) {
             if self.replica.missed_sealed_epoch(partition, sealed) {
                 self.replica.flag_rollback(partition).await?;
@@ -515,12 +523,15 @@ impl RecoveryWorker {
             // A copy predates a sealed GC round, so merging it could resurrect deleted data.
             return Err(RepairError::StaleCopy(partition));
         }
+
         self.replica.refuse_before(partition, sealed).await?;
         if damaged && !found && !accepts {
             return Err(RepairError::NoReadableCopy(partition));
         }
+
         let lost = (damaged || complete.is_empty()) && !found;
-        self.merge(target, encode_object(&merged), min, MergeCause::Mend).await?;
+        merge_into(&self.replica, &self.newest()?, self.window, target, encode_object(&merged), min, MergeCause::Mend)
+            .await?;
         self.done.keys.fetch_add(1, Ordering::Relaxed);
         if lost {
             self.done.given_up.fetch_add(1, Ordering::Relaxed);
@@ -533,7 +544,7 @@ impl RecoveryWorker {
 
     async fn read_from_peer(&self, store: StoreId, target: Target) -> PeerCopy {
         let read = Read::for_recovery(target, None);
-        let version = self.newest().map_or(0, |layout| layout.version());
+        let version = self.layout_manager.newest_version();
         match self.peers.call(store, RequestBody::Read(read), version, RPC_TIMEOUT).await.map(|reply| reply.into_body())
         {
             Ok(Some(ReplyBody::Copy(copy))) => {

@@ -136,6 +136,7 @@ impl Scrub {
         let interval = interval.into();
         let description = "Rereads all local data to find corruption and triggers its recovery.";
         let worker = registry.register("scrub", description, Some(rate));
+
         let remembered = replica.storage().get(Keyspace::Meta, meta_keys::SCRUB_REPORT)?;
         // Treat a malformed checkpoint as absent.
         let kept: Option<ScrubCheckpoint> = remembered.and_then(|kept| serde_json::from_slice(&kept).ok());
@@ -144,6 +145,7 @@ impl Scrub {
             // Quarantine is not persisted, so restart the pass to find the unrecovered keys again.
             report = Report { began: report.began, ..Report::default() };
         }
+
         let rate = RateLimiter::new(&env, &worker, |rate| rate.max(1 << 20));
         let inner = Inner {
             env,
@@ -196,17 +198,20 @@ impl Scrub {
             // Retried at the next start.
             Err(error) => worker.record_error(error.to_string()),
         }
+
         loop {
             let rest =
                 if retry { RETRY.min(self.inner.interval.get()) } else { self.time_until_next_pass(env.clock.wall()) };
             if !worker.wait_for_next_run(&mut signal, rest.min(RECHECK_INTERVAL)).await && rest > RECHECK_INTERVAL {
                 continue;
             }
+
             if self.inner.layout_manager.newest().is_none() {
                 // Before joining a cluster there is no data to check.
                 retry = true;
                 continue;
             }
+
             let pass = {
                 let _run = worker.begin();
                 self.pass().await
@@ -252,6 +257,7 @@ impl Scrub {
     async fn pass(&self) -> Result<(), ReplicaError> {
         let Inner { env, replica, layout_manager, metrics, worker, .. } = &*self.inner;
         let Some(layout) = layout_manager.newest() else { return Ok(()) };
+
         let first = {
             let report = *self.lock();
             if report.ended.is_none() { report.next } else { 0 }
@@ -263,6 +269,7 @@ impl Scrub {
             // Persist the start, so that a restart resumes this pass.
             self.save_checkpoint().await?;
         }
+
         let q = layout.grid().q();
         let mut remembered = env.clock.now();
         for partition in (first..q).map(PartitionId) {
@@ -276,17 +283,17 @@ impl Scrub {
                 remembered = env.clock.now();
             }
         }
+
         // A resync restores the keys of unreadable ranges, so those partitions can then be scrubbed fully.
-        let until = env.clock.now() + RETRY;
+        let deadline = env.deadline_in(RETRY);
         loop {
             // Remove the entry only after success, so that a failure retries it.
             let Some(partition) = self.inner.ahead.lock().again.first().copied().map(PartitionId) else { break };
-            while !replica.health().is_synced(partition) && env.clock.now() < until {
-                env.clock.sleep(POLL_INTERVAL).await;
-            }
+            deadline.wait_until(POLL_INTERVAL, || replica.health().is_synced(partition)).await;
             self.scrub(partition).await?;
             self.inner.ahead.lock().again.remove(&partition.0);
         }
+
         self.scrub_secondary_indexes().await?;
         {
             let mut report = self.lock();
@@ -294,22 +301,16 @@ impl Scrub {
             report.next = 0;
         }
         self.save_checkpoint().await?;
+
         metrics.scrub.passes.inc();
         let report = self.report();
         match report.found + report.index + report.disagreed + report.leaves + report.gaps {
             0 => info!(keys = report.keys, bytes = report.bytes, "scrub finished and found no damage"),
             _ => warn!(?report, "scrub finished and found damaged data"),
         }
+
         // Wait for recovery and record it, so that a restart does not repeat the pass.
-        let mut changes = replica.health().watch();
-        let until = env.clock.now() + RETRY;
-        while self.report().waiting > 0 && env.clock.now() < until {
-            tokio::select! {
-                biased;
-                _ = changes.changed() => {}
-                () = env.clock.sleep(POLL_INTERVAL) => {}
-            }
-        }
+        env.deadline_in(RETRY).wait_until(replica.health().watch(), || self.report().waiting == 0).await;
         if report.waiting > 0 { self.save_checkpoint().await } else { Ok(()) }
     }
 
@@ -345,65 +346,36 @@ impl Scrub {
         let Inner { env, replica, metrics, worker, rate, .. } = &*self.inner;
         let mut sums = Leaves::new();
         let mut unknown = BTreeSet::new();
-        let mut after = Bytes::new();
         let mut gap = false;
-        loop {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
             worker.wait_if_paused().await;
             let began = env.clock.now();
-            let Scrubbed {
-                keys,
-                bytes,
-                damaged,
-                index_mended,
-                disagreed,
-                leaves_mended,
-                gap: chunk_gap,
-                leaves,
-                unknown: some,
-                next,
-            } = replica.retry_if_overloaded(|| replica.scrub(partition, after.clone())).await?;
-            for (leaf, sum) in leaves {
+            let chunk = replica.retry_if_overloaded(|| replica.scrub(partition, after.clone())).await?;
+
+            self.record_chunk(&chunk);
+            if chunk.gap && !gap {
+                gap = true;
+                self.lock().gaps += 1;
+                metrics.scrub.gaps.inc();
+            }
+            for (leaf, sum) in chunk.leaves {
                 let leaf_sum = sums.entry(leaf).or_default();
                 *leaf_sum = leaf_sum.wrapping_add(sum);
             }
-            unknown.extend(some);
-            metrics.scrub.keys.inc_by(keys);
-            metrics.scrub.bytes.inc_by(bytes);
-            metrics.scrub.damaged.inc_by(damaged.len() as u64);
-            metrics.scrub.index.inc_by(index_mended);
-            metrics.scrub.disagreed.inc_by(disagreed);
-            metrics.scrub.leaves.inc_by(leaves_mended);
-            {
-                let mut report = self.lock();
-                report.keys += keys;
-                report.bytes += bytes;
-                report.found += damaged.len() as u64;
-                report.index += index_mended;
-                report.disagreed += disagreed;
-                report.leaves += leaves_mended;
-                if chunk_gap && !gap {
-                    report.gaps += 1;
-                    metrics.scrub.gaps.inc();
-                }
-            }
-            gap |= chunk_gap;
-            {
-                let mut found = self.inner.found.lock();
-                let capacity = MAX_TRACKED_KEYS.saturating_sub(found.len());
-                found.extend(damaged.into_iter().take(capacity));
-            }
+            unknown.extend(chunk.unknown);
+
             worker.rest(Priority::Low, env.clock.now().since(began)).await;
-            rate.pace(bytes).await;
-            match next {
-                Some(next) => after = next,
-                None => break,
-            }
+            rate.pace(chunk.bytes).await;
+            next = chunk.next;
         }
+
         let rest = |worked| worker.rest_or_pause(Priority::Low, worked);
         replica.retry_if_overloaded(|| replica.scrub_census(partition, rest)).await?;
         if gap {
             return Ok(true);
         }
+
         let current = replica.retry_if_overloaded(|| replica.leaves(partition)).await?;
         let suspects = mismatched_leaves(&current, &sums, &unknown);
         if suspects.is_empty() {
@@ -415,6 +387,31 @@ impl Scrub {
         metrics.scrub.leaves.inc_by(mismatched);
         self.lock().leaves += mismatched;
         Ok(false)
+    }
+
+    /// Adds a chunk's findings to the metrics and the report.
+    fn record_chunk(&self, chunk: &Scrubbed) {
+        let Scrubbed { keys, bytes, index_mended, disagreed, leaves_mended, ref damaged, .. } = *chunk;
+        let metrics = &self.inner.metrics.scrub;
+        metrics.keys.inc_by(keys);
+        metrics.bytes.inc_by(bytes);
+        metrics.damaged.inc_by(damaged.len() as u64);
+        metrics.index.inc_by(index_mended);
+        metrics.disagreed.inc_by(disagreed);
+        metrics.leaves.inc_by(leaves_mended);
+
+        let mut report = self.lock();
+        report.keys += keys;
+        report.bytes += bytes;
+        report.found += damaged.len() as u64;
+        report.index += index_mended;
+        report.disagreed += disagreed;
+        report.leaves += leaves_mended;
+        drop(report);
+
+        let mut found = self.inner.found.lock();
+        let capacity = MAX_TRACKED_KEYS.saturating_sub(found.len());
+        found.extend(damaged.iter().take(capacity).cloned());
     }
 }
 

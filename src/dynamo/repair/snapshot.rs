@@ -47,7 +47,7 @@ use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::pacing::Backoff;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::snapshot::{FORMAT, Manifest, MemberCopy, SnapshotDriver, SnapshotRoundId, SnapshotStep};
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::StoreId;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum interval between polls. Both must be far below [`GIVES_UP_AFTER`].
@@ -146,8 +146,9 @@ impl Snapshots {
     ) -> Result<Manifest, String> {
         let mut attendance = Attendance::new(required);
         let began = date::rfc3339(self.env.clock.wall());
-        let until = self.env.clock.now() + START_TIMEOUT;
+        let deadline = self.env.deadline_in(START_TIMEOUT);
         let mut tries = 0;
+
         let made = loop {
             let before = self.layout_manager.newest();
             // A snapshot that a purge has overtaken must fail, because it lacks the data that it was meant to keep.
@@ -157,17 +158,16 @@ impl Snapshots {
             };
             match self.round(name, began.clone(), &attendance, cancel, report_progress).await {
                 Ok(manifest) => break Ok(manifest),
-                Err(AttemptError::Busy { .. }) if self.env.clock.now() < until => {
+                Err(AttemptError::Busy { .. }) if !deadline.has_passed() => {
                     report_progress(SnapshotRoundProgress {
                         step: Err(SnapshotWaitReason::Another),
                         done: 0,
                         members: 0,
                     });
-                    self.env.clock.sleep(CONFLICT_BACKOFF.delay(tries, self.env.entropy.u64())).await;
+                    self.env.clock.sleep(self.env.backoff(CONFLICT_BACKOFF, tries)).await;
                     tries += 1;
                 }
-                Err(AttemptError::StepFailed { .. }) if have_only_members_changed() && self.env.clock.now() < until => {
-                }
+                Err(AttemptError::StepFailed { .. }) if have_only_members_changed() && !deadline.has_passed() => {}
                 Err(error) if attendance.retries_after(&error) => {
                     warn!(name, why = %error, "an attempt at a snapshot failed; will retry");
                     self.env.clock.sleep(MAX_POLL_INTERVAL).await;
@@ -175,6 +175,7 @@ impl Snapshots {
                 Err(error) => break Err(error.to_string()),
             }
         };
+
         match &made {
             Ok(manifest) => {
                 let new_bytes: u64 = manifest.members.iter().map(|member| member.new_bytes).sum();
@@ -204,11 +205,13 @@ impl Snapshots {
     ) -> Result<Manifest, AttemptError> {
         let stable = cancel.run_until_cancelled(self.wait_for_stable_layout(attendance, report_progress));
         let layouts = stable.await.ok_or(AttemptError::Cancelled)??;
+
         let layout = &layouts.view().snapshot_layout().map_err(AttemptError::NoLayout)?;
         let up = self.peers.up();
         let absent = attendance.absent(layouts.newest(), layout, |store| store == layouts.me || up.is_up(store))?;
         let present = layouts.newest().members().iter().filter(|member| !absent.contains(&member.store));
         self.check_disks(present).await?;
+
         let round = SnapshotRoundId(self.env.entropy.u128());
         let mut manifest = Manifest {
             format: FORMAT,
@@ -223,20 +226,15 @@ impl Snapshots {
             ..Manifest::default()
         };
         manifest.set_layout_bytes(&layout.encode());
+
         let drive = self.drive(&layouts, layout, &absent, round, &mut manifest, report_progress);
         let done = cancel.run_until_cancelled(drive).await.unwrap_or(Err(AttemptError::Cancelled));
+
         if done.is_err() {
             self.preparation.hold_transactions(&absent, false).await;
             let abandoned = SnapshotStepRequest::of_round(SnapshotRequestStep::GiveUp, round, name, layout.version());
             // Members that miss the abort time out by themselves.
-            join_all(
-                layouts
-                    .newest()
-                    .members()
-                    .iter()
-                    .map(|member| self.request_step(&layouts, member.store, abandoned.clone())),
-            )
-            .await;
+            self.request_all(&layouts, &abandoned).await;
         }
         done.map(|()| manifest)
     }
@@ -247,11 +245,10 @@ impl Snapshots {
         attendance: &Attendance,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Arc<LayoutSnapshot>, AttemptError> {
-        let until = self.env.clock.now() + START_TIMEOUT;
+        let deadline = self.env.deadline_in(START_TIMEOUT);
         let mut checks_disks = attendance.needs_all();
         loop {
-            let layouts = self.layout_manager.snapshot().filter(|layouts| layouts.is_member());
-            let layouts = layouts.ok_or(AttemptError::NotMember)?;
+            let layouts = self.layout_manager.member_snapshot().ok_or(AttemptError::NotMember)?;
             let has_left = layouts.view().read_layout().leaving().next().is_some();
             if !has_left && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
                 return Ok(layouts);
@@ -260,7 +257,8 @@ impl Snapshots {
             if std::mem::take(&mut checks_disks) {
                 self.check_disks(layouts.newest().members().iter()).await?;
             }
-            if self.env.clock.now() >= until {
+
+            if deadline.has_passed() {
                 let waits = layouts.view().pending_steps();
                 let names = waits.iter().filter_map(|(store, _)| member(&layouts, *store)).map(|member| &*member.name);
                 return Err(AttemptError::LayoutChanging { waiting_for: names.map(str::to_owned).collect() });
@@ -285,12 +283,12 @@ impl Snapshots {
         absent: &BTreeSet<StoreId>,
         access: SlotAccess,
     ) -> Result<SlotVersions, AttemptError> {
-        match self.replica.running_transactions().filter(|_| !absent.is_empty()) {
-            Some(transactions) => {
-                transactions.slots_of(layout, absent, access).await.ok_or(AttemptError::SlotsUnreadable)
-            }
-            None => Ok(SlotVersions::new()),
+        if !absent.is_empty()
+            && let Some(transactions) = self.replica.running_transactions()
+        {
+            return transactions.slots_of(layout, absent, access).await.ok_or(AttemptError::SlotsUnreadable);
         }
+        Ok(SlotVersions::new())
     }
 
     /// Checks that no absent member has begun a transaction since its slots were `reset`. It would have changed a slot.
@@ -322,22 +320,25 @@ impl Snapshots {
         let layout = layouts.newest();
         let members: Vec<Member> =
             layout.members().iter().filter(|member| !absent.contains(&member.store)).cloned().collect();
+
         self.preparation.hold_transactions(absent, true).await;
         let mut reset = Some(self.slots_of(layout, absent, SlotAccess::Reset).await?);
         let mut drive = SnapshotDriver::new(members.iter().map(|member| member.store).collect());
-        let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
-            Default::default();
+        let mut unreachable_since = BTreeMap::new();
+        let mut openings = BTreeMap::new();
         let mut poll_interval = MIN_POLL_INTERVAL;
         let began = self.env.clock.now();
         // The members that were still busy after `MAX_PAUSE`, if they were a minority.
         let mut slowest = Vec::new();
         let mut last_poll = began;
+
         while let Some(step) = drive.step() {
             if step <= SnapshotStep::Copy && self.env.clock.now().since(began) >= COPY_TIMEOUT {
                 let slow = members.iter().filter(|member| drive.pending_stores().contains(&member.store));
                 let members = slow.map(|member| member.name.clone()).collect();
                 return Err(AttemptError::CopyTimeout { members, timeout: COPY_TIMEOUT });
             }
+
             let done = members.len() - drive.pending_stores().len();
             report_progress(SnapshotRoundProgress { step: Ok(step), done: done as u64, members: members.len() as u64 });
             let request = SnapshotStepRequest::of_round(step.into(), round, &manifest.name, manifest.layout);
@@ -358,11 +359,15 @@ impl Snapshots {
             });
             let response = join_all(requests).await;
             let targets: Vec<&Member> = targets().collect();
+
             // All copies are made, and these requests have ended the members' pause.
-            if let Some(reset) = reset.take_if(|_| step == SnapshotStep::Weigh) {
+            if step == SnapshotStep::Weigh
+                && let Some(reset) = reset.take()
+            {
                 self.check_idle(layout, absent, &reset).await?;
                 self.preparation.hold_transactions(absent, false).await;
             }
+
             let is_busy = |reply: &Result<SnapshotStepReply, _>| !reply.as_ref().is_ok_and(|reply| !reply.working);
             let busy = targets.iter().zip(&response).filter(|(_, reply)| is_busy(reply));
             let busy: Vec<_> = busy.map(|(member, _)| member.name.clone()).collect();
@@ -370,6 +375,7 @@ impl Snapshots {
                 slowest = if 2 * busy.len() < members.len() { busy } else { Vec::new() };
             }
             last_poll = self.env.clock.now();
+
             for (member, response) in targets.into_iter().zip(response) {
                 match response {
                     Ok(SnapshotStepReply { done: true, newest, bytes, new_bytes, opening, .. }) => {
@@ -408,6 +414,7 @@ impl Snapshots {
                     }
                 }
             }
+
             if drive.step() == Some(step) {
                 self.env.clock.sleep(poll_interval).await;
                 if step > SnapshotStep::Copy || last_poll.since(began) >= MAX_PAUSE {
@@ -423,14 +430,10 @@ impl Snapshots {
     /// Lists the snapshots stored on all members.
     pub async fn list(&self) -> Result<StoredSnapshots, String> {
         let layouts = self.layout_manager.snapshot().ok_or("this node is not in a cluster")?;
-        let members = layouts.newest().members();
-        let response = join_all(
-            members.iter().map(|member| self.request_step(&layouts, member.store, SnapshotStepRequest::default())),
-        )
-        .await;
+
         let mut kept = StoredSnapshots::default();
         let mut by_id: BTreeMap<String, (Manifest, BTreeSet<String>)> = BTreeMap::new();
-        for (member, response) in members.iter().zip(response) {
+        for (member, response) in self.request_all(&layouts, &SnapshotStepRequest::default()).await {
             match response {
                 Ok(SnapshotStepReply { done: true, manifests, .. }) => {
                     for manifest in manifests.iter().filter_map(|bytes| Manifest::decode(bytes).ok()) {
@@ -442,6 +445,7 @@ impl Snapshots {
                 Err(error) => kept.unheard.push((member.name.clone(), error.to_string())),
             }
         }
+
         kept.snapshots = by_id.into_values().collect();
         kept.snapshots.sort_by(|(one, _), (other, _)| (&one.began, &one.name).cmp(&(&other.began, &other.name)));
         Ok(kept)
@@ -458,16 +462,25 @@ impl Snapshots {
             name: name.to_owned(),
             ..SnapshotStepRequest::default()
         };
-        let members = layouts.newest().members();
-        let response =
-            join_all(members.iter().map(|member| self.request_step(&layouts, member.store, request.clone()))).await;
+
         let reason = |(member, response): (&Member, Result<SnapshotStepReply, RequestError>)| match response {
             Ok(SnapshotStepReply { done: true, .. }) => None,
             Ok(SnapshotStepReply { detail, .. }) => Some(format!("{}: {detail}", member.name)),
             Err(error) => Some(format!("{}: {error}", member.name)),
         };
-        let failed: Vec<String> = members.iter().zip(response).filter_map(reason).collect();
+        let failed: Vec<String> = self.request_all(&layouts, &request).await.into_iter().filter_map(reason).collect();
         if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
+    }
+
+    /// Sends a request to every member, and returns each with its reply.
+    async fn request_all<'a>(
+        &self,
+        layouts: &'a LayoutSnapshot,
+        request: &SnapshotStepRequest,
+    ) -> Vec<(&'a Member, Result<SnapshotStepReply, RequestError>)> {
+        let replies = join_all(layouts.member_stores().map(|store| self.request_step(layouts, store, request.clone())));
+        let replies = replies.await;
+        layouts.newest().members().iter().zip(replies).collect()
     }
 
     async fn request_step(
@@ -480,6 +493,7 @@ impl Snapshots {
             let reply = handle_snapshot_request(&self.env, &self.replica, &self.layout_manager, request);
             return self.env.timeout(RPC_TIMEOUT, reply).await.map_err(|_| RequestError::OwnDisk);
         }
+
         let reply =
             self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;
         match reply.into_body() {

@@ -34,7 +34,9 @@ use super::recovery::merge_requests;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{MergeCause, PageLoader, Pages, Replica, ReplicaError, bucket_of, end_of_bucket};
+use crate::dynamo::replica::{
+    Inventory, MergeCause, PageLoader, Pages, Replica, ReplicaError, bucket_of, end_of_bucket,
+};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
@@ -52,7 +54,6 @@ const SMALL_PAGE: u32 = 256 << 10;
 /// A page below this size earns only a part of the rest, because its time is mostly the round trip.
 const FULL_REST_BYTES: u32 = 16 << 10;
 const MAX_CONCURRENT_TRANSFERS: usize = 4;
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 /// Maximum interval between rounds while transfers remain.
 const ROUND: Duration = Duration::from_millis(500);
 /// Delay after a round that ran out of disk space.
@@ -102,7 +103,14 @@ enum TransferError {
     NotYet,
     /// Free disk space is too far below the reserve.
     NoRoom,
+    /// The cause, which is reported together with the source's name.
     Failed(String),
+}
+
+impl TransferError {
+    fn failed(cause: impl ToString) -> Self {
+        Self::Failed(cause.to_string())
+    }
 }
 
 impl std::fmt::Debug for Transfers {
@@ -143,6 +151,7 @@ impl Transfers {
             if run.is_none() && self.has_pending_transfers() {
                 run = Some(worker.begin());
             }
+
             let retry_delay = self.round().await;
             if retry_delay.is_none() {
                 run = None;
@@ -159,20 +168,23 @@ impl Transfers {
     }
 
     fn has_pending_transfers(&self) -> bool {
-        let snapshot = self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member());
-        snapshot.is_some_and(|snapshot| !snapshot.view().pending_transfers(&snapshot.merged).is_empty())
+        self.inner
+            .layout_manager
+            .member_snapshot()
+            .is_some_and(|snapshot| !snapshot.view().pending_transfers(&snapshot.merged).is_empty())
     }
 
     /// Runs all transfers whose sources are ready. Returns the delay until the next round, or `None` if none was
     /// pending.
     async fn round(&self) -> Option<Duration> {
         let Inner { layout_manager, metrics, env, .. } = &*self.inner;
-        let snapshot = layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
+        let snapshot = layout_manager.member_snapshot()?;
         let view = snapshot.view();
         let layout = snapshot.newest().version();
         let mut gains = view.pending_transfers(&snapshot.merged);
         metrics.layout.gains_left.set(i64::try_from(gains.len()).unwrap_or(i64::MAX));
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
+
         {
             let mut progress = self.inner.progress.lock();
             if progress.layout < snapshot.chain.placed_since() {
@@ -185,6 +197,7 @@ impl Transfers {
                 self.inner.worker.progress(progress.done, progress.total);
             }
         }
+
         if gains.is_empty() {
             let mut progress = self.inner.progress.lock();
             if progress.began.take().is_some() && progress.total > 0 {
@@ -193,6 +206,7 @@ impl Transfers {
             }
             return None;
         }
+
         let ready = |source: &StoreId| {
             self.is_source_ready(snapshot.trackers.of(*source).ack, layout) && self.inner.peers.up().is_up(*source)
         };
@@ -209,11 +223,11 @@ impl Transfers {
             let up = self.inner.peers.up();
             take_next_transfer(&mut jobs, |source| up.rank(source) == Rank::Degraded)
         });
-        let mut running = futures_util::stream::iter(jobs.map(|(partition, source)| {
-            let this = self.clone();
-            async move { (partition, source, this.copy(partition, source, layout).await) }
-        }))
-        .buffer_unordered(MAX_CONCURRENT_TRANSFERS);
+
+        let copies = jobs
+            .map(|(partition, source)| async move { (partition, source, self.copy(partition, source, layout).await) });
+        let mut running = futures_util::stream::iter(copies).buffer_unordered(MAX_CONCURRENT_TRANSFERS);
+
         // The queue holds at most the round's jobs.
         let (finished, mut unrecorded) = mpsc::unbounded_channel();
         let copy = async move {
@@ -230,13 +244,14 @@ impl Transfers {
                     }
                 }
                 // The remaining transfers would also lack space, or are for an outdated layout.
-                if again == LOW_DISK_DELAY || layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
+                if again == LOW_DISK_DELAY || layout_manager.newest_version() != layout {
                     break;
                 }
             }
             failures.log("partition transfers failed; will retry");
             again
         };
+
         // Copying continues during each flush, and the next one covers all that finished meanwhile.
         let record = async {
             let mut failures = Failures::default();
@@ -257,6 +272,7 @@ impl Transfers {
             whole.iter().map(|(partition, source, _)| (*partition, *source)).collect();
         let resumable = whole.iter().filter(|(.., resumable)| *resumable);
         let points = resumable.map(|(partition, source, _)| resume_key(*partition, *source)).collect();
+
         let remembered = match layout_manager.record_transfers(&pairs, layout).await {
             Ok(true) => replica.delete_meta(points).await,
             Ok(false) => {
@@ -265,6 +281,7 @@ impl Transfers {
             }
             Err(error) => Err(error),
         };
+
         for (partition, source) in pairs {
             match &remembered {
                 Ok(()) => {
@@ -275,11 +292,7 @@ impl Transfers {
                     metrics.layout.transfers.inc();
                     debug!(%partition, %source, layout, "finished a partition transfer");
                 }
-                Err(error) => {
-                    let stopped =
-                        TransferError::Failed(format!("transfer from {}: {error}", layout_manager.name(source)));
-                    self.record_failure(partition, source, layout, stopped, failures);
-                }
+                Err(error) => self.record_failure(partition, source, layout, TransferError::failed(error), failures),
             }
         }
     }
@@ -298,8 +311,11 @@ impl Transfers {
                 return;
             }
             TransferError::NoRoom => ReplicaError::NoRoom.to_string(),
-            TransferError::Failed(reason) => reason,
+            TransferError::Failed(cause) => {
+                format!("transfer from {}: {cause}", self.inner.layout_manager.name(source))
+            }
         };
+
         self.inner.metrics.layout.transfer_failures.inc();
         self.inner.worker.record_error(reason.clone());
         self.inner.progress.lock().trouble = Some(reason.clone());
@@ -314,10 +330,9 @@ impl Transfers {
     /// Copies a partition from one source, saving checkpoints but not completion. Returns whether a checkpoint is left
     /// to delete.
     async fn copy(&self, partition: PartitionId, source: StoreId, layout: u64) -> Result<bool, TransferError> {
-        let Inner { replica, peers, layout_manager, env, .. } = &*self.inner;
-        let failed =
-            |reason: String| TransferError::Failed(format!("transfer from {}: {reason}", layout_manager.name(source)));
+        let Inner { replica, layout_manager, env, .. } = &*self.inner;
         let activity = layout_manager.transfer_activity();
+
         // Resume from this placement's checkpoint, if any.
         let since = layout_manager.snapshot().map_or(layout, |snapshot| snapshot.chain.placed_since());
         let mut after = self
@@ -327,6 +342,7 @@ impl Transfers {
             .unwrap_or_default();
         let mut checkpoint = after.clone();
         let mut loader = PageLoader::new(replica);
+
         loop {
             // Pause before taking the guard, so that a paused worker does not delay newer layouts.
             activity.hold_back(self.inner.worker.wait_if_paused()).await;
@@ -334,42 +350,29 @@ impl Transfers {
             let began = env.clock.now();
             // Register as in flight, which delays acknowledging newer layouts.
             let guard = layout_manager.in_flight().take();
-            if layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
+            if layout_manager.newest_version() != layout {
                 // A newer layout may need different transfers.
                 return Err(TransferError::NotYet);
             }
+
             let is_paced = !self.is_awaited_by_a_stop();
             let max_bytes = if is_paced && self.inner.worker.is_yielding() { SMALL_PAGE } else { PAGE };
             // A run has few local keys, so most of an inventory would lie beyond the page.
-            let inventory = if loader.is_staging() {
-                Ok(Default::default())
+            let (inventory, scanned_bytes) = if loader.is_staging() {
+                (Inventory::default(), 0)
             } else {
-                replica.inventory(partition, after.clone(), max_bytes as usize).await
+                let scan = || replica.inventory(partition, after.clone(), max_bytes as usize);
+                replica.retry_if_overloaded(scan).await.map_err(TransferError::failed)?
             };
-            let (held, scanned_bytes) = match inventory {
-                Ok((inventory, bytes)) => (inventory.encode(), bytes as u64),
-                Err(ReplicaError::Overloaded) => {
-                    drop(guard);
-                    env.clock.sleep(OVERLOAD_BACKOFF).await;
-                    continue;
-                }
-                Err(error) => return Err(failed(error.to_string())),
-            };
-            let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes, held };
-            let page = match peers
-                .call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT)
-                .await
-                .map(|reply| reply.into_body())
-            {
-                Ok(Some(ReplyBody::Page(page))) => page,
-                Ok(Some(ReplyBody::Refused(refused))) => return Err(failed(refused.detail)),
-                Ok(_) => return Err(failed("the source sent an unexpected reply".into())),
-                Err(reason) => return Err(failed(reason.to_string())),
-            };
+
+            let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes, held: inventory.encode() };
+            let page = self.fetch_page(source, layout, fetch).await?;
+
             let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
             let next = self.apply_page(&mut loader, partition, source, layout, after.is_empty(), page).await;
             drop(guard);
-            let charged = if is_paced { bytes + scanned_bytes } else { 0 };
+
+            let charged = if is_paced { bytes + scanned_bytes as u64 } else { 0 };
             let weight = charged.min(FULL_REST_BYTES.into()) as u32;
             let worked = env.clock.now().since(began) * weight / FULL_REST_BYTES;
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
@@ -382,6 +385,7 @@ impl Transfers {
                 pace.await;
             }
             self.inner.worker.rest(Priority::Bulk, worked).await;
+
             after = match next? {
                 (Pages::Discarded, _) => checkpoint.clone(),
                 (_, None) => return Ok(!after.is_empty()),
@@ -391,6 +395,15 @@ impl Transfers {
                     next
                 }
             };
+        }
+    }
+
+    async fn fetch_page(&self, source: StoreId, layout: u64, fetch: Fetch) -> Result<Page, TransferError> {
+        let reply = self.inner.peers.call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT).await;
+        match reply.map_err(TransferError::failed)?.into_body() {
+            Some(ReplyBody::Page(page)) => Ok(page),
+            Some(ReplyBody::Refused(refused)) => Err(TransferError::Failed(refused.detail)),
+            _ => Err(TransferError::failed("the source sent an unexpected reply")),
         }
     }
 
@@ -416,9 +429,7 @@ impl Transfers {
         mut page: Page,
     ) -> Result<(Pages, Option<Bytes>), TransferError> {
         let Inner { replica, metrics, env, .. } = &*self.inner;
-        let failed = |reason: String| {
-            TransferError::Failed(format!("transfer from {}: {reason}", self.inner.layout_manager.name(source)))
-        };
+
         if let Some(snapshot) = self.inner.layout_manager.snapshot() {
             skip_unmoved_buckets(&snapshot, partition, &mut page);
         }
@@ -426,38 +437,39 @@ impl Transfers {
         if !self.is_source_ready(acked, layout) {
             return Err(TransferError::NotYet);
         }
+
         // Check before importing the GC state, which would hide a rollback. Recovery must discard the local copy first.
         if replica.missed_sealed_epoch(partition, Epoch(sealed))
             && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
-            replica.flag_rollback(partition).await.map_err(|error| failed(error.to_string()))?;
-            return Err(failed(
-                "this data directory was rolled back to before a tombstone GC round and must resync first".into(),
-            ));
+            replica.flag_rollback(partition).await.map_err(TransferError::failed)?;
+            let cause = "this data directory was rolled back to before a tombstone GC round and must resync first";
+            return Err(TransferError::failed(cause));
         }
         if !unreadable.is_empty() {
             // The unreadable keys may contain acknowledged writes, so the source must recover first.
-            return Err(failed(format!(
-                "the source cannot read {} of its keys and must recover them first",
-                unreadable.len()
-            )));
+            let cause = format!("the source cannot read {} of its keys and must recover them first", unreadable.len());
+            return Err(TransferError::Failed(cause));
         }
+
         if is_first {
             let Some(transfer) = lesson else {
                 let reason = "the source must first finish a tombstone GC round or resync the partition";
-                return Err(failed(reason.into()));
+                return Err(TransferError::failed(reason));
             };
-            let transfer = GcStateTransfer::decode_unfinished(transfer).map_err(|error| failed(error.to_string()))?;
+            let transfer = GcStateTransfer::decode_unfinished(transfer).map_err(TransferError::failed)?;
             if !env.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE) {
-                replica.import_gc_state(partition, transfer).await.map_err(|error| failed(error.to_string()))?;
+                replica.import_gc_state(partition, transfer).await.map_err(TransferError::failed)?;
             }
         }
+
         let objects = entries.len() as u64;
         let bytes = entries.iter().map(|entry| entry.record.len() as u64).sum();
         let pages = self.load(loader, entries, Epoch(epoch), next.is_none()).await.map_err(|error| match error {
             ReplicaError::NoRoom => TransferError::NoRoom,
-            other => failed(other.to_string()),
+            other => TransferError::failed(other),
         })?;
+
         metrics.layout.transferred_objects.inc_by(objects);
         metrics.layout.transferred_bytes.inc_by(bytes);
         {
@@ -465,11 +477,12 @@ impl Transfers {
             progress.objects += objects;
             progress.bytes += bytes;
         }
+
         if let Some(next) = &next
             && pages == Pages::Stored
         {
             let point = (resume_key(partition, source), encode_checkpoint(layout, next));
-            replica.persist_meta(vec![point]).await.map_err(|error| failed(error.to_string()))?;
+            replica.persist_meta(vec![point]).await.map_err(TransferError::failed)?;
         }
         Ok((pages, next))
     }

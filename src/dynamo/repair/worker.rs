@@ -61,12 +61,15 @@ impl WorkerRegistry {
     /// Registers a worker with a one-sentence description and, if it supports one, a rate limit in bytes per second (0
     /// is unlimited).
     pub(crate) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
-        let clock = Arc::clone(&self.clock);
-        let orders = watch::Sender::default();
-        let log = Mutex::default();
-        let rate = rate.map(Setting::from);
-        let pacer = Arc::clone(&self.pacer);
-        let inner = Inner { name, description: about, rate, clock, pacer, control: orders, log };
+        let inner = Inner {
+            name,
+            description: about,
+            rate: rate.map(Setting::from),
+            clock: Arc::clone(&self.clock),
+            pacer: Arc::clone(&self.pacer),
+            control: watch::Sender::default(),
+            log: Mutex::default(),
+        };
         let worker = Worker { inner: Arc::new(inner) };
         self.workers.lock().push(worker.clone());
         worker

@@ -15,12 +15,14 @@ pub(super) async fn release(worker: &AntiEntropy, snapshot: &LayoutSnapshot) {
     if partitions.is_empty() || !replica.identity().is_clock_confirmed() {
         return;
     }
+
     let began = env.clock.wall();
     let up = peers.up();
     let (live, down): (Vec<_>, Vec<_>) = other_members(snapshot).partition(|peer| up.is_up(*peer));
     let layout = snapshot.newest();
     let shared_with = |peer: &_| shared_partitions(layout, snapshot.me, *peer).into_values().flatten();
     let incomplete: BTreeSet<PartitionId> = down.iter().flat_map(shared_with).collect();
+
     let reachable_buckets = |partition: PartitionId| {
         let is_reachable = |bucket: &&Bucket| {
             let owners: Vec<_> = layout.owner_stores(bucket, partition).collect();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use tracing::debug;
 
-use super::{GcBlockingNode, GcError, RPC_TIMEOUT, Reaper};
+use super::{GcError, RPC_TIMEOUT, Reaper, held_up};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
@@ -80,13 +80,15 @@ impl HolderLists {
     fn advance(&self) -> bool {
         let mut state = self.state.lock();
         let Some(snapshot) = self.layout_manager.snapshot() else { return false };
+
         let State { former, known, .. } = &mut *state;
         let before = former.live_from;
         known.extend(snapshot.chain.layouts().iter().map(|layout| (layout.version(), layout.clone())));
         former.advance(known, &snapshot.chain, snapshot.me);
         *known = known.split_off(&former.live_from);
+
         // An older release accepts hints as a fallback that the lists do not cover.
-        let has_legacy = || snapshot.newest().members().iter().any(|member| snapshot.view().is_legacy(member.store));
+        let has_legacy = || snapshot.member_stores().any(|store| snapshot.view().is_legacy(store));
         if former.live_from != before && former.live_from > 1 && has_legacy() {
             former.lists.clear();
         }
@@ -101,6 +103,7 @@ impl HolderLists {
             }
             state.former.clone()
         };
+
         let entry =
             (Bytes::from_static(meta_keys::FORMER_HOLDERS), WireFormerHolders::from(&former).encode_to_vec().into());
         match self.replica.persist_meta(vec![entry]).await {
@@ -132,7 +135,8 @@ impl HolderLists {
         let query = QueryFormerHolders { partition: partition.0 };
         let calls: Vec<_> = others.map(|owner| self.peers.send(owner, &query, RPC_TIMEOUT)).collect();
         for theirs in join_all(calls).await.into_iter().flatten().map(FormerHolders::from) {
-            if let Some(list) = theirs.lists.get(&partition).filter(|_| theirs.live_from == snapshot.chain.live_from())
+            if theirs.live_from == snapshot.chain.live_from()
+                && let Some(list) = theirs.lists.get(&partition)
             {
                 suspects.retain(|store| list.contains(store));
             }
@@ -149,12 +153,12 @@ impl Reaper {
         partition: PartitionId,
     ) -> Result<(), GcError> {
         let lists = &self.inner.holder_lists;
-        let held_up = |by, why: &str| GcError::HeldUp(GcBlockingNode { by, why: why.to_owned() });
         let suspects = lists.suspects(snapshot, partition);
         let mut suspects = suspects.ok_or_else(|| held_up(snapshot.me, "its layouts have just changed"))?;
         if !suspects.is_empty() {
             lists.ask_owners(snapshot, partition, &mut suspects).await;
         }
+
         let up = self.inner.peers.up();
         let query = async |store: StoreId| {
             if !up.has_working_disk(store) {
@@ -174,6 +178,7 @@ impl Reaper {
             }
             Ok(())
         };
+
         let results = join_all(suspects.iter().map(|store| query(*store))).await;
         let left = suspects.into_iter().zip(&results).filter(|(_, result)| result.is_err());
         lists.narrow(snapshot, partition, &left.map(|(store, _)| store).collect());

@@ -27,12 +27,14 @@ pub async fn execute_gc_step(
     if request.partition >= snapshot.newest().grid().q() {
         return Err(ReplicaError::Malformed("the GC request names a partition that does not exist".into()));
     }
+
     let live = snapshot.chain.live();
     let buckets = placements(live);
     let owns = |layout: &Layout| {
         buckets.iter().any(|bucket| replicas_of(layout, partition, bucket.as_ref()).contains(snapshot.me))
     };
     let owned = live.iter().any(owns);
+
     // Include the local sealed epoch, in case the node stopped during rollback recovery.
     let behind = owned && replica.missed_sealed_epoch(partition, Epoch(request.sealed).max(replica.sealed(partition)));
     if behind {
@@ -42,12 +44,14 @@ pub async fn execute_gc_step(
             return Err(ReplicaError::Syncing);
         }
     }
+
     let refused = step(replica, snapshot, has_reported, partition, request).await?.err();
     // The coordinator may already have dropped older layouts. Until this node has too, it still accepts data and hints
     // under them, so being empty now is no guarantee.
     let leftover = if owned { !owns(snapshot.newest()) } else { !replica.is_partition_empty(partition)? };
     let accepts_hints = || holders(live, partition).contains(&snapshot.me);
     let keeps = !owned && (accepts_hints() || !replica.has_no_hinted_objects(partition).await?);
+
     let Refused { why, differs } = refused.clone().unwrap_or_default();
     let status = GcReply::new(&replica.rounds(partition));
     let syncing = owned && !replica.counts_toward_quorum(partition);
@@ -77,10 +81,12 @@ async fn step(
     let Some(id) = request.round.as_ref().and_then(WireRoundId::id) else {
         return Err(ReplicaError::Malformed("the GC request has no round ID".into()));
     };
+
     let no = |reason: &dyn std::fmt::Display| Err(Refused { why: reason.to_string(), differs: Vec::new() });
     if replica.snapshot_in_progress() {
         return Ok(no(&"a snapshot is in progress"));
     }
+
     Ok(match step {
         GcRequestStep::Ask => Ok(()),
         GcRequestStep::Mark => {
@@ -93,6 +99,7 @@ async fn step(
             if let Some(store) = owners.iter().find(|store| **store != snapshot.me && !has_reported(**store)) {
                 return Ok(no(&format_args!("it is not in contact with replica {}", snapshot.chain.name(*store))));
             }
+
             let stable_in = snapshot.chain.is_stable(partition).then(|| snapshot.newest().version());
             let layout = snapshot.newest().clone();
             let me = snapshot.me;

@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
@@ -65,7 +64,7 @@ impl Bundles {
     /// Queues a write and waits for its reply. It is sent only while [`Bundles::drive`] is polled.
     pub(super) async fn send(&self, destination: Destination, write: Write) -> WriteReply {
         let (answer, answered) = oneshot::channel();
-        self.lock().entry(destination).or_default().push(QueuedWrite { write, answer });
+        self.waiting.lock().entry(destination).or_default().push(QueuedWrite { write, answer });
         answered.await.unwrap_or_else(|_| Err(CallError::NotSent("the hint batch was cancelled".into())))
     }
 
@@ -80,10 +79,12 @@ impl Bundles {
                 if let Poll::Ready(next) = Pin::new(&mut *work).poll_next(cx) {
                     return Poll::Ready(next);
                 }
-                for (destination, waiting) in std::mem::take(&mut *self.lock()) {
+
+                for (destination, waiting) in std::mem::take(&mut *self.waiting.lock()) {
                     let max = if self.unbatched.load(Ordering::Relaxed) { 1 } else { MAX_WRITES_PER_REQUEST };
                     calls.extend(frames(waiting, max).into_iter().map(|frame| self.call(destination.clone(), frame)));
                 }
+
                 let mut answered = false;
                 while let Poll::Ready(Some(())) = calls.poll_next_unpin(cx) {
                     answered = true;
@@ -106,10 +107,12 @@ impl Bundles {
         } else {
             RequestBody::Writes(Writes { writes })
         };
+
         let call = self.peers.call_in(to, body, newest, layouts, self.timeout);
         let unbatched = Arc::clone(&self.unbatched);
         Box::pin(async move {
             let response = call.await.map(|reply| reply.into_body());
+
             let together = answers.len() > 1;
             let failed = match &response {
                 Ok(Some(ReplyBody::Refused(refused))) => refused.why() == RefusalCode::Unknown,
@@ -119,6 +122,7 @@ impl Bundles {
             if together && failed {
                 unbatched.store(true, Ordering::Relaxed);
             }
+
             let each: Vec<WriteReply> = match response {
                 Ok(Some(ReplyBody::WrittenEach(response))) => {
                     response.each.into_iter().map(|one| Ok(one.into_reply_body())).collect()
@@ -128,15 +132,12 @@ impl Bundles {
                 response if !together => vec![response],
                 _ => Vec::new(),
             };
+
             for (answer, response) in answers.into_iter().zip(each.into_iter().chain(std::iter::repeat(Ok(None)))) {
                 // The caller may have stopped waiting.
                 let _ = answer.send(response);
             }
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Destination, Vec<QueuedWrite>>> {
-        self.waiting.lock()
     }
 }
 

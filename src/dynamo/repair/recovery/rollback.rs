@@ -26,19 +26,20 @@ impl RecoveryWorker {
         let Some(snapshot) = self.layout_manager.snapshot() else { return Err(RepairError::NotInCluster) };
         let mut groups: Vec<Vec<StoreId>> = Vec::new();
         for bucket in placements(snapshot.chain.live()) {
-            let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
-            groups.extend(lists.map(|list| list.stores().collect()));
+            groups.extend(snapshot.live_replicas(partition, bucket.as_ref()).map(|set| set.stores().collect()));
         }
         if groups.iter().any(|owners| owners.contains(&snapshot.me)) {
             // A replica has already recovered its GC state through the resync.
             return Ok(());
         }
+
         let up = self.peers.up();
         let all: BTreeSet<StoreId> = groups.iter().flatten().copied().filter(|store| up.is_up(*store)).collect();
         let version = snapshot.newest().version();
         let mut answered = BTreeSet::new();
         let mut sealed = Epoch::FIRST;
         let mut epoch = Epoch(u64::MAX);
+
         // The second pass sends the highest sealed epoch, so that rolled-back replicas identify themselves.
         for _ in 0..2 {
             // All replicas marked any drained epoch, so their minimum is an upper bound on it.
@@ -56,6 +57,7 @@ impl RecoveryWorker {
                 }
             }
         }
+
         let has_majority =
             |owners: &Vec<StoreId>| owners.iter().filter(|store| answered.contains(store)).count() > owners.len() / 2;
         if !groups.iter().all(has_majority) {
@@ -75,20 +77,19 @@ impl RecoveryWorker {
         let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
         let response =
             join_all(owners.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT))).await;
-        let response = owners.iter().zip(response).map(|(store, response)| {
-            match response.map(|reply| (reply.head, reply.into_body())) {
-                Ok((head, Some(ReplyBody::Collected(_)))) if head < version => {
-                    Err(self.peer_error(*store, RepairError::SourceLacksLayout(version)))
+
+        let mut statuses = Vec::new();
+        for (&store, reply) in owners.iter().zip(response) {
+            let is_outdated = reply.as_ref().is_ok_and(|reply| reply.head < version);
+            match self.accept_reply(store, reply)? {
+                ReplyBody::Collected(_) if is_outdated => {
+                    return Err(self.peer_error(store, RepairError::SourceLacksLayout(version)));
                 }
-                Ok((_, Some(ReplyBody::Collected(response)))) => Ok((*store, response)),
-                Ok((_, Some(ReplyBody::Refused(refused)))) => {
-                    Err(self.peer_error(*store, RepairError::Refused(refused.detail)))
-                }
-                Ok(_) => Err(self.peer_error(*store, RepairError::UnexpectedReply)),
-                Err(error) => Err(self.peer_error(*store, error.into())),
+                ReplyBody::Collected(status) => statuses.push((store, status)),
+                _ => return Err(self.peer_error(store, RepairError::UnexpectedReply)),
             }
-        });
-        response.collect()
+        }
+        Ok(statuses)
     }
 
     /// Adopts the highest sealed GC epoch of the other replicas before a resync. Each must know the newest layout, so
@@ -107,6 +108,7 @@ impl RecoveryWorker {
             response = self.fetch_gc_statuses(partition, others, sealed).await?;
             sealed = response.iter().map(|(_, response)| Epoch(response.sealed)).fold(sealed, Epoch::max);
         }
+
         if self.replica.missed_sealed_epoch(partition, sealed) {
             let max = response.iter().map(|(_, response)| response.sealed).max();
             response.retain(|(_, response)| Some(response.sealed) == max);
@@ -128,13 +130,10 @@ impl RecoveryWorker {
         let mut failed = Vec::new();
         for from in gc_sources {
             // Fetch a full page, so that the source discovers and reports any damage in it.
-            match self.page(partition, *from, Bytes::new()).await.map(|page| page.lesson) {
-                Ok(Some(transfer)) => match GcStateTransfer::decode(transfer) {
-                    Ok(transfer) => return Ok(transfer),
-                    // The state has an unfinished round.
-                    Err(_) => failed.push(self.peer_error(*from, RepairError::GcStateUnavailable)),
-                },
-                Ok(None) => failed.push(self.peer_error(*from, RepairError::GcStateUnavailable)),
+            match self.page(partition, *from, Bytes::new()).await.map(|page| page.lesson.map(GcStateTransfer::decode)) {
+                Ok(Some(Ok(transfer))) => return Ok(transfer),
+                // The state is missing, or has an unfinished round.
+                Ok(_) => failed.push(self.peer_error(*from, RepairError::GcStateUnavailable)),
                 Err(reason) => failed.push(reason),
             }
         }
@@ -151,9 +150,9 @@ impl RecoveryWorker {
         // Register as in flight, which delays acknowledging newer layouts.
         let _guard = self.layout_manager.in_flight().take();
         let transfer = self.fetch_gc_state(partition, gc_sources).await?;
-        let snapshot = self.layout_manager.snapshot();
+        let snapshot = self.layout_manager.snapshot().ok_or(RepairError::NotInCluster)?;
         let others = self.other_replicas(partition);
-        let Some(snapshot) = snapshot else { return Err(RepairError::NotInCluster) };
+
         let mut needs_resync = BTreeSet::from([snapshot.me]);
         let mut sealed = transfer.sealed();
         for (store, response) in self.fetch_gc_statuses(partition, &others, sealed).await? {
@@ -162,9 +161,9 @@ impl RecoveryWorker {
                 needs_resync.insert(store);
             }
         }
+
         let majority_affected = stored_placements(snapshot.chain.live()).into_iter().any(|bucket| {
-            snapshot.chain.live().iter().any(|layout| {
-                let list = replicas_of(layout, partition, bucket.as_ref());
+            snapshot.live_replicas(partition, bucket.as_ref()).any(|list| {
                 // Also check each region with several replicas: a local quorum alone may have acknowledged a write.
                 let regions = list.regions.iter().map(|region| region.owners.clone()).filter(|owners| owners.len() > 1);
                 let mut groups: Vec<Vec<StoreId>> = regions.chain([list.stores().collect()]).collect();
@@ -174,21 +173,21 @@ impl RecoveryWorker {
                 groups.iter().any(|owners| in_doubt(owners) > owners.len() / 2)
             })
         });
+
         if majority_affected && !self.done.accepts_loss(partition) {
             let names: Vec<String> = needs_resync.iter().map(|store| self.layout_manager.name(*store)).collect();
             return Err(RepairError::MajorityNeedsRecovery { partition, names: names.join(", ") });
         }
+
         let layout_manager = self.layout_manager.clone();
-        let me = snapshot.me;
         let shared = move |bucket: &Bucket| {
             layout_manager.snapshot().is_some_and(|snapshot| {
-                let ended = snapshot.chain.removed_stores();
-                let other = |store: &StoreId| *store != me && !ended.contains(store);
-                replicas_of(&snapshot.chain.live()[0], partition, Some(bucket)).stores().any(|store| other(&store))
+                let oldest = replicas_of(&snapshot.chain.live()[0], partition, Some(bucket));
+                oldest.stores().any(|store| store != snapshot.me && !snapshot.is_removed(store))
             })
         };
-        let deleted = self.replica.reset_partition(partition, transfer, sealed, Arc::new(shared)).await;
-        let deleted = deleted?;
+
+        let deleted = self.replica.reset_partition(partition, transfer, sealed, Arc::new(shared)).await?;
         // The data copied so far was deleted too.
         self.copied().completed_sources.remove(&partition);
         error!(%partition, deleted, "this data directory was rolled back to before a tombstone GC round; deleted the partition to resync it \

@@ -55,11 +55,13 @@ impl Attendance {
             absent.insert(member.store);
             reasons.push(reason);
         }
+
         let mut missing = absent.clone();
         for removed in recorded.members().iter().filter(|member| newest.member_by_store(member.store).is_none()) {
             missing.insert(removed.store);
             reasons.push(format!("the data of {} is being rebuilt", removed.name));
         }
+
         reasons.sort();
         recorded.check_majority_without(&missing).map_err(|lack| AttemptError::TooManyAbsent { reasons, lack })?;
         Ok(absent)
@@ -86,6 +88,7 @@ impl Attendance {
             AttemptError::AbsentMemberActive(_) | AttemptError::SlotsUnreadable => {}
             _ => return false,
         }
+
         self.failures += 1;
         self.failures < MAX_FAILURES
     }

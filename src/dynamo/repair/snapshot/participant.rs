@@ -29,6 +29,10 @@ fn refused(detail: impl Into<String>) -> SnapshotStepReply {
     SnapshotStepReply { detail: detail.into(), ..SnapshotStepReply::default() }
 }
 
+fn done() -> SnapshotStepReply {
+    SnapshotStepReply { done: true, ..SnapshotStepReply::default() }
+}
+
 /// Returns the names and manifests of the complete store copies.
 fn complete_copies(copies: &dyn Copies) -> Result<Vec<(String, Bytes)>, StorageError> {
     Ok(copies.list()?.into_iter().filter_map(|(name, note)| Some((name, note?))).collect())
@@ -62,42 +66,24 @@ pub async fn handle_snapshot_request(
     layout_manager: &LayoutManager,
     request: SnapshotStepRequest,
 ) -> SnapshotStepReply {
-    let step = request.step();
-    let name = request.name.clone();
-    if step == SnapshotRequestStep::List {
-        return match replica.with_copies(complete_copies).await {
-            Ok(copies) => {
-                // Omit the encoded layout, which is most of a manifest's size.
-                let brief = |manifest| Manifest { encoded: String::new(), ..manifest };
-                let read = copies.iter().filter_map(|(_, manifest)| Manifest::decode(manifest).ok());
-                let manifests = read.map(|manifest| brief(manifest).encode().into()).collect();
-                SnapshotStepReply { done: true, manifests, ..SnapshotStepReply::default() }
-            }
-            Err(error) => refused(error.to_string()),
-        };
+    if request.step() == SnapshotRequestStep::List {
+        return list_copies(replica).await.unwrap_or_else(|error| refused(error.to_string()));
     }
-    if !is_valid_name(&name) {
+    if !is_valid_name(&request.name) {
         return refused("invalid snapshot name");
     }
-    if step == SnapshotRequestStep::Remove {
-        let done = replica.with_copies(move |copies| {
-            if complete_copies(copies)?.iter().any(|(kept, _)| *kept == name) {
-                copies.remove(&name)
-            } else {
-                // Never remove a copy that is still being created.
-                Ok(())
-            }
-        });
-        return match done.await {
-            Ok(()) => SnapshotStepReply { done: true, ..SnapshotStepReply::default() },
-            Err(error) => refused(error.to_string()),
-        };
+
+    let name = request.name.clone();
+    if request.step() == SnapshotRequestStep::Remove {
+        return remove_complete_copy(replica, name).await.map_or_else(|error| refused(error.to_string()), |()| done());
     }
+
     let Some(round) = request.round() else { return refused("the snapshot request has no round ID") };
-    let Some(step) = step.of_round() else {
+    let Some(step) = request.step().of_round() else {
         abort_round(replica, round, name).await;
-        return SnapshotStepReply { done: true, ..SnapshotStepReply::default() };
+        return done();
     };
+
     let (status, opening) = replica.snapshot_part(|part| {
         // An aborted round's copy may have the same name, and is removed once it is complete.
         if step == SnapshotStep::Open && part.round().is_none() && replica.is_copying().load(Ordering::Acquire) {
@@ -113,7 +99,8 @@ pub async fn handle_snapshot_request(
     if !matches!(status, SnapshotStepStatus::Busy | SnapshotStepStatus::Lost) {
         replica.record_snapshot_contact();
     }
-    let newest = layout_manager.newest().map_or(0, |layout| layout.version());
+
+    let newest = layout_manager.newest_version();
     let weight = replica.copy_weight();
     let taken = SnapshotStepReply {
         newest,
@@ -122,6 +109,7 @@ pub async fn handle_snapshot_request(
         opening,
         ..SnapshotStepReply::default()
     };
+
     match status {
         SnapshotStepStatus::Begin => {
             if step == SnapshotStep::Open {
@@ -140,6 +128,23 @@ pub async fn handle_snapshot_request(
         }
         SnapshotStepStatus::Lost => refused("the node restarted or timed out during the snapshot; retry"),
     }
+}
+
+async fn list_copies(replica: &Replica) -> Result<SnapshotStepReply, StorageError> {
+    let copies = replica.with_copies(complete_copies).await?;
+    let manifests = copies.iter().filter_map(|(_, manifest)| Manifest::decode(manifest).ok());
+    // Omit the encoded layout, which is most of a manifest's size.
+    let manifests = manifests.map(|manifest| Manifest { encoded: String::new(), ..manifest }.encode().into());
+    Ok(SnapshotStepReply { manifests: manifests.collect(), ..done() })
+}
+
+/// Removes a store copy, unless it is still being created.
+async fn remove_complete_copy(replica: &Replica, name: String) -> Result<(), StorageError> {
+    let remove = move |copies: &dyn Copies| {
+        let is_complete = complete_copies(copies)?.iter().any(|(kept, _)| *kept == name);
+        if is_complete { copies.remove(&name) } else { Ok(()) }
+    };
+    replica.with_copies(remove).await
 }
 
 async fn has_complete_copy(replica: &Replica, round: SnapshotRoundId) -> bool {
@@ -168,10 +173,12 @@ async fn run_step(
             replica.with_copies(move |copies| copies.note(&name, &manifest)).await.map_err(StepError::from)
         }
     };
+
     let done = done.map_err(|error| error.to_string());
     if let Err(reason) = &done {
         info!(name = request.name, ?step, why = reason, "a snapshot step failed");
     }
+
     let left = done.is_ok() && step > SnapshotStep::Open;
     if !replica.snapshot_part(|part| part.complete_step(round, step, done)) && left {
         // The round was aborted while this step ran.
@@ -206,6 +213,7 @@ async fn open(
     if layouts.newest().version() != request.layout || !layout_of(request).map_or(!moves_data(&layouts), has_owners) {
         return Err(StepError::LayoutChanging);
     }
+
     let health = replica.health();
     if health.is_read_only() {
         return Err(StepError::ReadOnly);
@@ -216,11 +224,13 @@ async fn open(
     if health.disk_space().is_below_reserve() {
         return Err(StepError::DiskFull);
     }
+
     if let Some(transactions) = replica.running_transactions()
         && !transactions.finish().await
     {
         return Err(StepError::Transactions);
     }
+
     let name = request.name.clone();
     let taken = move |copies: &dyn Copies| {
         let (kept, unfinished): (Vec<_>, Vec<_>) = copies.list()?.into_iter().partition(|(_, note)| note.is_some());
@@ -237,11 +247,13 @@ async fn copy(
 ) -> Result<(), StepError> {
     let name = request.name.clone();
     replica.with_copies(move |copies| copies.make(&name)).await?;
+
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
     let layout = layout_of(request).or_else(|| layouts.chain.get(request.layout).cloned());
     // A bystander or removed node does not delay layout changes, so the snapshot's layout may have been dropped.
     let is_live = |layout: &Layout| layouts.chain.live().iter().any(|live| has_same_placement(live, layout));
     let layout = layout.filter(is_live).ok_or(StepError::LayoutChanged)?;
+
     // The copy may contain writes under a bucket generation newer than the snapshot's layout. After a restore, the next
     // purge would reach that generation and expose them.
     match emptied_since(&layout, layouts.newest()) {
