@@ -244,10 +244,10 @@ impl AutoLayout {
 
             pending = None;
             if let Some(agreed) = self.agreed_observations(&snapshot, own).await
-&& let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan)
-&& let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout)
-// The poll took time, in which the layout may have changed or completed.
-&& self.inner.manager.snapshot().is_some_and(|current| current.routes_like(&snapshot))
+                && let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan)
+                && let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout)
+                // The poll took time, in which the layout may have changed or completed.
+                && self.inner.manager.snapshot().is_some_and(|current| current.routes_like(&snapshot))
             {
                 self.propose(&reason, layout).await;
             }

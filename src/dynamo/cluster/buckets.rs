@@ -489,11 +489,11 @@ impl BucketSettingsManager {
             }
 
             tokio::select! {
-                            biased;
-                            changed = news.changed() => if changed.is_err() { return },
-                            _ = layouts.changed() => {}
-                            _ = liveness.changed(), if awaits_peer => {}
-                            () = env.clock.sleep(RETRY_DELAY), if has_failed => {}
+                biased;
+                changed = news.changed() => if changed.is_err() { return },
+                _ = layouts.changed() => {}
+                _ = liveness.changed(), if awaits_peer => {}
+                () = env.clock.sleep(RETRY_DELAY), if has_failed => {}
             }
         }
     }

@@ -289,7 +289,8 @@ impl CleanupWorker {
 
             // GC waits for cleanup, so data older than a sealed epoch was already handed off and has reappeared through
             // a rollback.
-            let is_sealed = |reply: &ReplyBody| matches!(reply, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed);
+            let is_sealed =
+                |reply: &ReplyBody| matches!(reply, ReplyBody::Refused(it) if it.why() == RefusalCode::Sealed);
             let is_merged =
                 |reply: &&ReplyBody| matches!(reply, ReplyBody::Written(ack) if ack.layouts.contains(&version));
             let merged = response.iter().filter(is_merged).count();
