@@ -11,8 +11,8 @@ use quorate::{Error, Level, Outcome, ReadOptions, WriteAnswer, WriteOptions, Wri
 use serde_json::json;
 use tokio::sync::Mutex;
 
+use crate::harness::{SECOND, sim};
 use crate::intercept::intercepting;
-use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id, is_message};
 
 const LAGGING: usize = 2;

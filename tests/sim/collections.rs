@@ -22,8 +22,8 @@ use serde_json::json;
 use tokio::io::BufReader;
 
 use crate::degraded::{Fault, inject};
+use crate::harness::{SECOND, sim};
 use crate::redis::Connection;
-use crate::sloppy::{SECOND, sim};
 use crate::snapshots::{await_success, begin, bootstrap, restore_cluster};
 use crate::sweep::quick_or_full;
 use crate::world::World;

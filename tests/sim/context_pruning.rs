@@ -14,7 +14,7 @@ use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 
 use crate::gc::{id, sim, start_recorded_cluster, stored};
-use crate::sloppy::machine;
+use crate::harness::machine;
 use crate::sweep::scenario_seeds;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use quorate::transport::messages::gc::GcRequestStep;
 use quorate::types::{Bucket, PartitionId, StoreId, Token};
 
 use crate::gc::{id, sim};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::scenario_seeds;
 use crate::world::World;
 

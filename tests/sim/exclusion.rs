@@ -7,7 +7,7 @@ use quorate::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
 use serde_json::{Value, json};
 
-use crate::sloppy::{SECOND, id, kill_and_wait, read, sim, start_cluster, values};
+use crate::harness::{SECOND, id, kill_and_wait, read, sim, start_cluster, values};
 use crate::sweep::scenario_seeds;
 
 const US: std::ops::Range<usize> = 3..6;

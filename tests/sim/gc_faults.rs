@@ -23,7 +23,7 @@ use quorate::types::PartitionId;
 use crate::gc::{
     Sent, WriteLog, await_collected, delete, gc_setup, id, put, sim, start_recorded_cluster, stored, writes_of,
 };
-use crate::sloppy::machine;
+use crate::harness::machine;
 use crate::sweep::{quick_or_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);

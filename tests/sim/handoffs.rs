@@ -13,7 +13,7 @@ use quorate::sim::time::SimTime;
 use crate::gc::{await_collected, start_recorded_cluster, stored};
 use crate::injected_bugs::{DiskBug, bad_disk};
 use crate::sweep::scenario_seeds;
-use crate::{gc, sloppy};
+use crate::{gc, harness};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -21,35 +21,35 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Hands a hint off to an owner whose copy of the key is corrupt. Returns `Err` with the values if that owner serves a
 /// read before it can recover, and otherwise `Ok` with the cluster's final values.
 async fn hand_off_to_corrupt_owner(time: SimTime, seed: u64, wraps: NodeWrappers) -> Result<Vec<String>, Vec<String>> {
-    let cluster = sloppy::start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
-    let (owners, fallbacks) = sloppy::owners_and_fallbacks(&cluster, "k");
-    sloppy::put(&cluster, owners[0], "k", "owned", Level::All, None).await.unwrap();
-    sloppy::kill_and_wait(&cluster, &owners).await;
-    sloppy::put(&cluster, fallbacks[0], "k", "kept", Level::Any, None).await.unwrap();
+    let cluster = harness::start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
+    let (owners, fallbacks) = harness::owners_and_fallbacks(&cluster, "k");
+    harness::put(&cluster, owners[0], "k", "owned", Level::All, None).await.unwrap();
+    harness::kill_and_wait(&cluster, &owners).await;
+    harness::put(&cluster, fallbacks[0], "k", "kept", Level::Any, None).await.unwrap();
     assert!(cluster.damage(owners[0], 0).is_some());
     cluster.start(owners[0]).await.unwrap();
     time.sleep(30 * SECOND).await;
-    if let Ok(alone) = sloppy::read(&cluster, owners[0], "k", Level::One, false).await {
+    if let Ok(alone) = harness::read(&cluster, owners[0], "k", Level::One, false).await {
         cluster.end();
-        return Err(sloppy::values(&alone));
+        return Err(harness::values(&alone));
     }
-    sloppy::restart_and_converge(&cluster).await;
+    harness::restart_and_converge(&cluster).await;
     // If the owner treated the hint as the whole object, this write would supersede the unreadable value.
-    sloppy::put(&cluster, owners[0], "k", "later", Level::All, None).await.unwrap();
-    let all = sloppy::read(&cluster, owners[1], "k", Level::All, false).await.unwrap();
+    harness::put(&cluster, owners[0], "k", "later", Level::All, None).await.unwrap();
+    let all = harness::read(&cluster, owners[1], "k", Level::All, false).await.unwrap();
     cluster.end();
-    Ok(sloppy::values(&all))
+    Ok(harness::values(&all))
 }
 
 /// Covers riak_kv#679, case 3.
 #[test]
 fn handoff_does_not_mask_corrupt_copy() {
     for seed in scenario_seeds(4) {
-        let read_back = sloppy::sim(seed, |time| hand_off_to_corrupt_owner(time, seed, NodeWrappers::default()));
+        let read_back = harness::sim(seed, |time| hand_off_to_corrupt_owner(time, seed, NodeWrappers::default()));
         assert_eq!(read_back, Ok(["kept", "later", "owned"].map(str::to_owned).to_vec()), "seed {seed}");
     }
     let injected = bad_disk(DiskBug::CorruptionAsNotFound);
-    let read_back = sloppy::sim(1, |time| hand_off_to_corrupt_owner(time, 1, injected));
+    let read_back = harness::sim(1, |time| hand_off_to_corrupt_owner(time, 1, injected));
     assert_eq!(
         read_back,
         Err(vec!["kept".to_owned()]),
@@ -102,5 +102,5 @@ fn rewritten_key_survives_old_hinted_tombstone() {
 /// Returns the machine indexes of the owners of key `k`.
 fn owners(cluster: &Cluster) -> Vec<usize> {
     let owners = quorate::kv::admin::NodeView::owners(&cluster.node(0).unwrap(), &gc::id("k")).unwrap().owners;
-    owners.iter().map(|owner| sloppy::machine(&owner.node)).collect()
+    owners.iter().map(|owner| harness::machine(&owner.node)).collect()
 }

@@ -12,7 +12,7 @@ use quorate::sim::time::SimTime;
 use quorate::{Bucket, Error, Level, ReadOptions, WriteOptions};
 use serde_json::json;
 
-use crate::sloppy::{SECOND, id, sim, start_cluster};
+use crate::harness::{SECOND, id, sim, start_cluster};
 use crate::world::{self, World, is_message};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);

@@ -23,8 +23,8 @@ use quorate::transport::CallError;
 use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
 use crate::gc::writes_of;
+use crate::harness;
 use crate::intercept::{Call, Response, intercepting};
-use crate::sloppy;
 use crate::sweep::scenario_seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -371,12 +371,12 @@ fn anti_entropy_runs_after_hints_are_delivered() {
 fn sync_point_waits_for_reassigned_hints() {
     for sloppy in [false, true] {
         sim(1, |time| async move {
-            let cluster = sloppy::start_cluster(time, Setup::new(1, 6), |_, _| {}).await;
-            let (owners, _) = sloppy::owners_and_fallbacks(&cluster, "k");
+            let cluster = harness::start_cluster(time, Setup::new(1, 6), |_, _| {}).await;
+            let (owners, _) = harness::owners_and_fallbacks(&cluster, "k");
             let (gone, up) = (cluster.node(owners[0]).unwrap().replica().identity().store(), owners[1]);
-            sloppy::kill_and_wait(&cluster, &owners[..1]).await;
+            harness::kill_and_wait(&cluster, &owners[..1]).await;
             let options = WriteOptions { w: Level::Quorum, sloppy, ..WriteOptions::default() };
-            cluster.kv(up).unwrap().put(sloppy::id("k"), "v".into(), options).await.unwrap();
+            cluster.kv(up).unwrap().put(harness::id("k"), "v".into(), options).await.unwrap();
             time.sleep(10 * SECOND).await;
             let waits = |machine: usize, store: StoreId| {
                 cluster.node(machine).is_some_and(|node| node.replica().hints().waiting(store).is_some())
@@ -398,7 +398,7 @@ fn sync_point_waits_for_reassigned_hints() {
                 (0..6).filter_map(snapshot).all(|snapshot| past(&snapshot))
             };
             assert!(cluster.until(120 * SECOND, complete).await, "{:?}", cluster.health_problems());
-            let other = sloppy::owners_and_fallbacks(&cluster, "k").0.into_iter().find(|at| *at != holder).unwrap();
+            let other = harness::owners_and_fallbacks(&cluster, "k").0.into_iter().find(|at| *at != holder).unwrap();
             let successor = cluster.node(other).unwrap().replica().identity().store();
             cluster.net().partition(&[&cluster.address(holder)], &[&cluster.address(other)]);
             holder_node.steer("hints", WorkerCommand::Resume).unwrap();
@@ -444,19 +444,19 @@ fn hinted_objects_in_memory_are_bounded_by_bytes() {
     const LARGE: usize = 500 << 10;
     sim(1, |time| async move {
         let slowly = |_: usize, config: &mut Config| config.node.hint_rate = 1 << 20;
-        let cluster = sloppy::start_cluster(time, Setup { lag: 0.0, ..Setup::new(1, 4) }, slowly).await;
+        let cluster = harness::start_cluster(time, Setup { lag: 0.0, ..Setup::new(1, 4) }, slowly).await;
         // Use one partition, so that hints are sent in key order.
         let layout = cluster.node(0).unwrap().layouts().newest().unwrap();
-        let partition = |key: &str| layout.partition(sloppy::id(key).token());
+        let partition = |key: &str| layout.partition(harness::id(key).token());
         let alike = |first: &'static str, count: usize| {
             let names = (0..).map(move |at| format!("{first}{at}"));
             names.filter(|name| partition(name) == partition("k")).take(count).collect::<Vec<String>>()
         };
-        let (owners, fallbacks) = sloppy::owners_and_fallbacks(&cluster, "k");
-        sloppy::kill_and_wait(&cluster, &owners[..1]).await;
+        let (owners, fallbacks) = harness::owners_and_fallbacks(&cluster, "k");
+        harness::kill_and_wait(&cluster, &owners[..1]).await;
         for (keys, value) in [(alike("a", 250), "v".to_owned()), (alike("b", 40), "v".repeat(LARGE))] {
             for key in keys {
-                sloppy::put(&cluster, owners[1], &key, &value, Level::All, None).await.unwrap();
+                harness::put(&cluster, owners[1], &key, &value, Level::All, None).await.unwrap();
             }
         }
         let hints = || cluster.node(fallbacks[0]).unwrap();

@@ -27,8 +27,8 @@ use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Plan, Runner, Step};
 use quorate::types::{PartitionId, StoreId};
 
+use crate::harness::{SECOND, start_cluster};
 use crate::skip::skip;
-use crate::sloppy::{SECOND, start_cluster};
 use crate::sweep::is_full;
 
 const N: u8 = 3;

@@ -15,7 +15,7 @@ use quorate::{
 };
 use serde_json::json;
 
-use crate::sloppy::{SECOND, sim, values};
+use crate::harness::{SECOND, sim, values};
 use crate::sweep::scenario_seeds;
 use crate::world::{World, id};
 

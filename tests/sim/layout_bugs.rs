@@ -7,8 +7,8 @@ use quorate::transport::messages::{Page, ReplyBody, RequestBody};
 
 use crate::down_members::{admit, complete, keys, start};
 use crate::gc::id;
+use crate::harness::{SECOND, sim};
 use crate::reply_rewriting::rewrite_replies;
-use crate::sloppy::{SECOND, sim};
 use crate::world::World;
 
 const JOINER: usize = 3;

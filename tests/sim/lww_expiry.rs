@@ -9,7 +9,7 @@ use quorate::sim::time::SimTime;
 use quorate::{Kv as _, Level, WriteOptions};
 use serde_json::json;
 
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id};
 
 const BUCKET: &str = "sessions";

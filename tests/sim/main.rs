@@ -32,6 +32,7 @@ mod gc_faults;
 mod gossip;
 mod guard_rails;
 mod handoffs;
+mod harness;
 mod healthy;
 mod hedging;
 mod hints;

@@ -8,7 +8,7 @@ use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::{Level, WriteOptions};
 
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 const KEYS: usize = 100;

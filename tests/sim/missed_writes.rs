@@ -10,7 +10,7 @@ use quorate::transport::messages::RequestBody;
 use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, ReadOptions, WriteOptions, WriteRequest};
 use serde_json::{Value, json};
 
-use crate::sloppy::{SECOND, kill_and_wait, sim, start_cluster};
+use crate::harness::{SECOND, kill_and_wait, sim, start_cluster};
 use crate::world::{World, id, is_message};
 
 const BUCKET: &str = "orders";

@@ -11,7 +11,7 @@ use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;
 use serde_json::json;
 
-use crate::sloppy::{SECOND, id, kill_and_wait, read, sim, start_cluster};
+use crate::harness::{SECOND, id, kill_and_wait, read, sim, start_cluster};
 use crate::sweep::scenario_seeds;
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];

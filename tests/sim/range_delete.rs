@@ -4,7 +4,7 @@ use quorate::Level;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::sim::cluster::Setup;
 
-use crate::sloppy::{SECOND, kill_and_wait, sim, start_cluster};
+use crate::harness::{SECOND, kill_and_wait, sim, start_cluster};
 use crate::world::World;
 
 #[test]

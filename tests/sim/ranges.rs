@@ -19,8 +19,8 @@ use quorate::{Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, ObjectId, ReadOp
 use serde_json::json;
 
 use crate::down_members::admit;
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::pages::all_pages;
-use crate::sloppy::{SECOND, kill_and_wait, sim};
 use crate::sweep::scenario_seeds;
 use crate::world::{World, id, is_message};
 

@@ -10,7 +10,7 @@ use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 
-use crate::sloppy::{SECOND, id, owners_and_fallbacks, sim};
+use crate::harness::{SECOND, id, owners_and_fallbacks, sim};
 use crate::sweep::{scenario_seeds, search_seeds};
 
 /// What happens to each node between its stop and its start.

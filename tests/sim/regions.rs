@@ -12,7 +12,7 @@ use quorate::sim::layouts::settled;
 use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;
 
-use crate::sloppy::{SECOND, id, kill_and_wait, owners_and_fallbacks, read, sim, start_cluster, values};
+use crate::harness::{SECOND, id, kill_and_wait, owners_and_fallbacks, read, sim, start_cluster, values};
 use crate::sweep::scenario_seeds;
 
 /// Number of machines in region `eu`. The next three are in `us`.

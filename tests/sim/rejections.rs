@@ -10,8 +10,8 @@ use quorate::sim::net::CrashKind;
 use quorate::transport::CallError;
 use quorate::transport::handshake::HandshakeError;
 
+use crate::harness::{SECOND, sim};
 use crate::intercept::intercepting;
-use crate::sloppy::{SECOND, sim};
 
 const READY: &str = "no reason to be unready";
 

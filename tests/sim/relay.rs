@@ -20,9 +20,9 @@ use quorate::sim::{drive, finish};
 use quorate::transport::messages::{ReplyBody, RequestBody};
 use quorate::types::{Bucket, ObjectId};
 
+use crate::harness::{SECOND, id, owners_and_fallbacks, sim, start_cluster};
 use crate::intercept::intercepting;
 use crate::reply_rewriting::rewrite_replies;
-use crate::sloppy::{SECOND, id, owners_and_fallbacks, sim, start_cluster};
 use crate::sweep::scenario_seeds;
 
 pub(crate) const EU: [usize; 3] = [0, 1, 2];

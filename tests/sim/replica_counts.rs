@@ -10,7 +10,7 @@ use quorate::types::Bucket;
 use serde_json::{Value, json};
 
 use crate::down_members::{admit, complete, start};
-use crate::sloppy::{SECOND, kill_and_wait, sim, values};
+use crate::harness::{SECOND, kill_and_wait, sim, values};
 use crate::sweep::scenario_seeds;
 use crate::world::{World, id};
 

@@ -14,8 +14,8 @@ use quorate::{Error, Level, ObjectId, Outcome, WriteOptions, WriteRequest};
 use serde_json::json;
 use tokio::sync::oneshot;
 
+use crate::harness::{SECOND, sim};
 use crate::intercept::intercepting;
-use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
 type Bug = Option<&'static str>;

@@ -21,7 +21,7 @@ use quorate::sim::workload::{self, Plan};
 use quorate::storage::Durability;
 use quorate::types::{Bucket, Key, ObjectId};
 
-use crate::sloppy::machine;
+use crate::harness::machine;
 use crate::sweep::scenario_seeds;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::workload::Decode as _;
 use quorate::types::{Bucket, ObjectId};
 
-use crate::sloppy::{
+use crate::harness::{
     SECOND, id, kill_and_wait, owners_and_fallbacks, put as put_sloppily, restart_and_converge, sim, start_cluster,
     values,
 };

@@ -23,7 +23,7 @@ use quorate::storage::Durability;
 use quorate::transport::messages::gc::GcRequest;
 use quorate::types::{Bucket, PartitionId, StoreId};
 
-use crate::sloppy::{
+use crate::harness::{
     SECOND, hint_dropping, id, kill_and_wait, machine, owners_and_fallbacks, put, quorum_hint_count, read,
     restart_and_converge, settled, sim, start_cluster, values,
 };

@@ -8,7 +8,7 @@ use quorate::transactions::TransactionRequest;
 use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, WriteOptions, WriteRequest};
 use serde_json::json;
 
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 const TWO_HOURS_MS: i64 = 7_200_000;

@@ -13,9 +13,9 @@ use quorate::transport::messages::RequestBody;
 use quorate::transport::{CallError, Transport};
 use quorate::{Bucket, Error, Key, ObjectId, ReadOptions};
 
+use crate::harness::{SECOND, start_cluster};
 use crate::intercept::{Call, Response, intercept};
 use crate::link_faults::LinkFault;
-use crate::sloppy::{SECOND, start_cluster};
 
 /// Decides from the sender, receiver and request whether a call is lost.
 type Loses = Arc<dyn Fn(usize, usize, &RequestBody) -> bool + Send + Sync>;
@@ -189,7 +189,7 @@ macro_rules! needs {
 
             $(#[test]
             fn $scenario() {
-                let holds = |bug| crate::sloppy::sim(1, |time| Box::pin(super::$scenario(time, bug)));
+                let holds = |bug| crate::harness::sim(1, |time| Box::pin(super::$scenario(time, bug)));
                 assert!(holds(None), "the scenario fails");
                 $(assert!(!holds(Some($bug)), "{} is not detected", stringify!($bug));)+
             })+

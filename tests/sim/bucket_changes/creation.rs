@@ -11,7 +11,7 @@ use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome, WriteOptions};
 use serde_json::{Value, json};
 
 use super::{Bug, MS, bucket, create, has_key, hiding_settings, put, start};
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id, is_message};
 
 async fn until_created(world: &World) {

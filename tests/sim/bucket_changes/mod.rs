@@ -12,7 +12,7 @@ use quorate::sim::time::SimTime;
 use quorate::{Bucket, Error, Kv as _, Level, WriteOptions};
 use serde_json::{Value, json};
 
-use crate::sloppy::{SECOND, start_cluster};
+use crate::harness::{SECOND, start_cluster};
 use crate::world::{World, id};
 
 type Bug = Option<&'static str>;

@@ -6,7 +6,7 @@ use quorate::{Level, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, bucket, put, start};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id, newest_layouts};
 
 async fn purge(world: &World, machine: usize) {

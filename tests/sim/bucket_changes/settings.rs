@@ -8,7 +8,7 @@ use quorate::transport::messages::RequestBody;
 use serde_json::json;
 
 use super::{BUCKET, Bug, MS, bucket, start};
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::World;
 
 fn current(world: &World) -> Precondition {

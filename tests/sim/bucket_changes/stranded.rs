@@ -7,7 +7,7 @@ use quorate::{ErrorCode, Level};
 use serde_json::json;
 
 use super::{BUCKET, bucket, create, hiding_settings, put, start};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::World;
 
 fn is_reported(world: &World) -> bool {

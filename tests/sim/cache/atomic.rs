@@ -7,7 +7,7 @@ use quorate::{Condition, Error, ErrorCode, ErrorReason, Lifetime, WriteOptions, 
 use serde_json::json;
 
 use super::{Topology, World, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 
 async fn increment(world: &World, machine: usize, options: WriteOptions) -> Result<u32, Error> {
     let request = WriteRequest::increment(id("cache", "k"), 1).with_options(options);

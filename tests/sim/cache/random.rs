@@ -11,8 +11,8 @@ use quorate::{Level, ReadOptions, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, id};
+use crate::harness::sim;
 use crate::relay::US;
-use crate::sloppy::sim;
 use crate::sweep::quick_or_full;
 
 const KEYS: usize = 3;

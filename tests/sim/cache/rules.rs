@@ -11,8 +11,8 @@ use quorate::{ErrorCode, Level, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
+use crate::harness::{SECOND, sim};
 use crate::relay::{EU, US};
-use crate::sloppy::{SECOND, sim};
 
 type Bug = Option<&'static str>;
 

@@ -12,9 +12,9 @@ use quorate::{Level, ReadOptions, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
+use crate::harness::{SECOND, sim};
 use crate::older_fields::with_older_fields;
 use crate::relay::{EU, US};
-use crate::sloppy::{SECOND, sim};
 use crate::world::is_message;
 
 type Bug = Option<&'static str>;

@@ -13,7 +13,7 @@ use quorate::kv::{ChangeCursor, ChangeOptions, ChangePage, ErrorReason, RepairMo
 use quorate::sim::cluster::Cluster;
 use quorate::{Bucket, Error, Key, Kv, Level, ObjectId, ReadOptions, SiblingView};
 
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const BUCKET: &str = "followed";
 

@@ -18,7 +18,7 @@ use quorate::{Level, Lifetime, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, Mirror, bucket, contents, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
 const LENGTH: Duration = Duration::from_secs(40);

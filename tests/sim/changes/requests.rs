@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::rules::{setup, start};
 use super::{BUCKET, Mirror, bucket, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::World;
 
 /// Reads until the feed has nothing more, and moves the cursor in `options`.

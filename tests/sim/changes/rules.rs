@@ -15,7 +15,7 @@ use quorate::{Level, WriteOptions};
 use serde_json::{Value, json};
 
 use super::{BUCKET, Mirror, bucket, contents, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, needs};
 
 type Bug = Option<&'static str>;

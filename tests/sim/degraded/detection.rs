@@ -5,8 +5,8 @@ use quorate::sim::cluster::NodeWrappers;
 use quorate::{Bucket, ErrorCode};
 
 use super::{Fault, MS, degradation_warnings, inject, inject_everywhere, load, start};
+use crate::harness::{SECOND, sim};
 use crate::relay::two_regions;
-use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
 
 /// Asserts for `seconds` that no node calls any node degraded.

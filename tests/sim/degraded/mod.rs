@@ -17,7 +17,7 @@ use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;
 use serde_json::json;
 
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::world::World;
 
 type Bug = Option<&'static str>;

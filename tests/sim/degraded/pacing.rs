@@ -9,7 +9,7 @@ use quorate::sim::cluster::Setup;
 
 use super::MS;
 use crate::down_members::{admit, complete};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 /// Enough values of 16 KiB that nearly every partition has one.

@@ -6,7 +6,7 @@ use quorate::env::unstable;
 
 use super::load::{self, Kind, Sent};
 use super::{Bug, Fault, MS, inject, start};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
 const DETECTION: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use quorate::sim::time::SimTime;
 use quorate::{Level, ReadOptions, WriteRequest};
 
 use super::{Bug, Fault, MS, inject, inject_everywhere, start};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 /// Gives every storage thread a flush to wait for.

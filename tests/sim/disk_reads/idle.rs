@@ -12,8 +12,8 @@ use serde_json::json;
 use tokio::io::BufReader;
 
 use super::{Meter, Reads, start_metered};
+use crate::harness::{SECOND, sim};
 use crate::redis::Connection;
-use crate::sloppy::{SECOND, sim};
 use crate::sweep::quick_or_full;
 use crate::world::{World, id};
 

@@ -13,7 +13,7 @@ use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 
-use crate::sloppy::start_cluster;
+use crate::harness::start_cluster;
 use crate::world::World;
 
 /// The reads of all nodes.

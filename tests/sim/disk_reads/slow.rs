@@ -11,7 +11,7 @@ use quorate::{Bucket, Level, WriteOptions};
 use serde_json::{Value, json};
 
 use super::start_metered;
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 use crate::world::{World, id};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::harness::{Fleet, HOME, Setup, is_one_cluster};
 use super::network::DnsFault;
 use super::{Checked, assert_fails, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const START_ORDERS: [[usize; 4]; 4] = [[0, 1, 2, 3], [3, 2, 1, 0], [1, 3, 0, 2], [2, 0, 3, 1]];
 

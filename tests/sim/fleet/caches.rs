@@ -11,7 +11,7 @@ use serde_json::json;
 use super::checks::{check_caches, is_unavailable};
 use super::harness::{Fleet, HOME, Instance, Setup, addresses, is_one_cluster};
 use super::{Checked, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const KEYS: usize = 200;
 

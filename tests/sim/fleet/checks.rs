@@ -5,7 +5,7 @@ use quorate::{ErrorCode, HandleError, Level};
 
 use super::Checked;
 use super::harness::{Fleet, Instance};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 pub(super) fn is_data_lost<T>(result: &Result<T, HandleError>) -> bool {
     is_unavailable(result)

@@ -9,7 +9,7 @@ use super::harness::{Fleet, HOME, Setup};
 use super::load::Load;
 use super::network::DnsFault;
 use super::{Checked, assert_fails, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::is_full;
 
 async fn check_recovery(fleet: &Fleet, load: &Load) -> Checked {

@@ -6,7 +6,7 @@ use quorate::{Kv as _, Level, WriteOptions};
 use super::checks::{check_caches, check_keys, check_unmarked, is_unavailable, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup, is_one_cluster};
 use super::{Checked, assert_fails, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::world::id;
 
 #[derive(Clone, Copy)]

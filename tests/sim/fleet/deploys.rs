@@ -11,7 +11,7 @@ use super::checks::{check_caches, check_keys, check_unmarked, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::load::Load;
 use super::{Checked, assert_fails, assert_holds, run};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Simulated time in which an instance that has nothing to hand over must stop.
 const PROMPT: Duration = Duration::from_secs(3);

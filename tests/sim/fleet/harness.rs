@@ -22,7 +22,7 @@ use tracing::{error_span, info};
 
 use super::Checked;
 use super::network::{Dns, InstanceTransport, MISSING_NAME, SEED_NAME, Traffic};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Half the default of `cluster.remove_after`, to keep the runs short.
 pub(super) const REMOVE_AFTER: Duration = Duration::from_secs(10);

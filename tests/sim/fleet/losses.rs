@@ -13,7 +13,7 @@ use super::checks::{
 };
 use super::harness::{Fleet, HOME, Instance, Setup, addresses};
 use super::{Checked, assert_fails, assert_holds, run};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// The way in which crashed instances return.
 #[derive(Clone, Copy)]

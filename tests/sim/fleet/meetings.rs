@@ -9,7 +9,7 @@ use super::checks::{
 };
 use super::harness::{Fleet, HOME, Instance, Setup, addresses, is_one_cluster};
 use super::{Checked, assert_fails, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Cuts off the first of three instances, whose lookups list only itself, until each side has removed the other.
 async fn split_by_a_wrong_verdict(fleet: &Fleet, instances: &[Instance]) -> Checked {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::harness::{HOME, Instance, Setup};
 use super::{Checked, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::world::id;
 
 fn small() -> Setup {

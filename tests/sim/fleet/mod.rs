@@ -33,8 +33,8 @@ mod regions;
 mod shares;
 
 use self::harness::{Fleet, Setup};
+use crate::harness::sim;
 use crate::random_faults::log_if_requested;
-use crate::sloppy::sim;
 
 /// The result of a check or scenario. The error describes what went wrong.
 type Checked<T = ()> = Result<T, String>;

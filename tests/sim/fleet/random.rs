@@ -13,8 +13,8 @@ use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::load::Load;
 use super::network::DnsFault;
 use super::{Checked, assert_fails, assert_holds, run};
+use crate::harness::SECOND;
 use crate::options::seeds;
-use crate::sloppy::SECOND;
 use crate::sweep::{pick, quick_or_full, search_seeds, up_to};
 use crate::world::id;
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::checks::{check_caches, check_keys, check_unmarked, is_data_lost, is_unavailable, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup};
 use super::{Checked, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 fn is_serving(instance: &Instance) -> bool {
     instance.node.wait_until_serving().now_or_never().is_some()

@@ -10,7 +10,7 @@ use quorate::{HandleError, Level};
 
 use super::harness::{Fleet, Instance, Setup};
 use super::{Checked, assert_holds};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const WINDOW: Duration = Duration::from_secs(12);
 const FIELDS: usize = 20;

@@ -8,7 +8,7 @@ use quorate::sim::time::SimTime;
 use quorate::{Error, WriteOptions, WriteRequest};
 use serde_json::json;
 
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 const HOUR_MS: i64 = 3_600_000;

@@ -11,7 +11,7 @@ use quorate::transport::messages::RequestBody;
 use serde_json::{Value, json};
 
 use self::clients::Clients;
-use crate::sloppy::sim;
+use crate::harness::sim;
 use crate::sweep::quick_or_full;
 use crate::world::{World, is_message};
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::clients::Clients;
 use crate::down_members::{admit, complete};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::{quick_or_full, up_to};
 use crate::world::World;
 

@@ -7,7 +7,7 @@ use quorate::{Level, Lifetime, WriteOptions};
 
 use super::progress::stored_entries;
 use super::{BUCKET, create, first_page, setup};
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id};
 
 const TWO_MINUTES_MS: i64 = 120_000;

@@ -12,7 +12,7 @@ use quorate::listing::{ListOptions, ListRange, RangePage};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::{Bucket, Error, Kv as _, Level, Node};
 
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const BUCKET: &str = "orders";
 

@@ -10,7 +10,7 @@ use quorate::indexes::IndexSpec;
 use serde_json::json;
 
 use super::{BUCKET, create, first_page, setup};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 const WORKERS: usize = 8;

@@ -14,8 +14,8 @@ use quorate::{ErrorCode, Level, WriteOptions};
 use serde_json::json;
 
 use super::{BUCKET, bucket, create};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::pages::all_pages;
-use crate::sloppy::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id};
 
 const INDEX: &str = "by-number";

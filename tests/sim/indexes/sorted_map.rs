@@ -12,8 +12,8 @@ use quorate::{Key, Kv, Level, Lifetime, ObjectId, ReadOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use super::{BUCKET, bucket, create};
+use crate::harness::{SECOND, sim};
 use crate::pages::all_pages;
-use crate::sloppy::{SECOND, sim};
 use crate::sweep::{pick, scenario_seeds};
 use crate::world::World;
 

@@ -20,8 +20,8 @@ use quorate::transport::messages::{Request, RequestBody};
 use quorate::types::PartitionId;
 use serde_json::json;
 
+use crate::harness::start_cluster;
 use crate::intercept::{Call, Response, intercept};
-use crate::sloppy::start_cluster;
 use crate::sweep::is_full;
 
 const PARTITIONS: u32 = 1024;

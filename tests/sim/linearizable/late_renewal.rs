@@ -13,8 +13,8 @@ use quorate::{Lifetime, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, id};
+use crate::harness::{SECOND, sim};
 use crate::intercept::{Call, intercepting};
-use crate::sloppy::{SECOND, sim};
 use crate::world::World;
 
 #[derive(Default)]

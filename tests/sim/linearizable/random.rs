@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::check::{self, Call, Request, Response};
 use super::{BUCKET, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
 const CLIENTS: usize = 5;

@@ -14,7 +14,7 @@ use quorate::{Version, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, needs};
 
 type Bug = Option<&'static str>;

@@ -25,7 +25,7 @@ use quorate::{Bucket, Level, ObjectId, Outcome, ReadOptions, WriteOptions, Write
 use serde_json::{Value, json};
 
 use super::{have_converged, json_of};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::{quick_or_full, search_seeds};
 use crate::world::id;
 

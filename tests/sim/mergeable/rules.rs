@@ -11,7 +11,7 @@ use quorate::{Error, Level, Lifetime, ObjectId, Outcome, ReadOptions, WriteOptio
 use serde_json::{Value, json};
 
 use super::{have_converged, json_of};
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::sweep::quick_or_full;
 use crate::world::{World, id, needs};
 

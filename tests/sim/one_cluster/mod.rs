@@ -10,7 +10,7 @@ use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 
-use crate::sloppy::{SECOND, id, values};
+use crate::harness::{SECOND, id, values};
 
 /// Starts a cluster whose first `seeds` machines are the seeds, and stores the key `old`. With none, the first machine
 /// starts without seeds and the others join through it.

@@ -9,7 +9,7 @@ use quorate::sim::cluster::Cluster;
 use quorate::sim::net::CrashKind;
 
 use super::{await_ready, has, put, serves, set_seeds, start_old_cluster, wipe};
-use crate::sloppy::{SECOND, id, sim};
+use crate::harness::{SECOND, id, sim};
 
 /// Wipes both seeds while the other members are paused, and lets them create a second cluster with the key `new`.
 pub(super) async fn create_second_cluster(cluster: &Cluster) {

@@ -6,7 +6,7 @@ use quorate::sim::net::Link;
 
 use super::replaced::{assert_stops, create_second_cluster};
 use super::{await_ready, has, put, serves, start_old_cluster, wipe};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 
 fn tell(cluster: &Cluster, machine: usize) {
     cluster.configure_options(machine, |options| options.cluster_exists = true);

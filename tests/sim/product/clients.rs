@@ -15,7 +15,7 @@ use super::items::{MAX_ITEMS, adding, document, items_in};
 use super::multi_key;
 use super::plan::{Feature, Kind, MS, Start};
 use super::run::BucketRun;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::pick;
 
 /// In order. The first three are one group.

@@ -19,7 +19,7 @@ use super::check::Assumptions;
 use super::coverage::Event;
 use super::plan::{LENGTH, Plan, REMOTE_MACHINES, REMOTE_REGION};
 use super::run::Run;
-use crate::sloppy::{SECOND, start_machines};
+use crate::harness::{SECOND, start_machines};
 use crate::sweep::{pick, up_to};
 use crate::world::World;
 

@@ -11,7 +11,7 @@ use super::history::{Reach, Source};
 use super::items::lasting_items_in;
 use super::plan::Feature;
 use super::run::BucketRun;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::pick;
 
 #[derive(Default)]

@@ -10,7 +10,7 @@ use super::coverage::Event;
 use super::plan::{LENGTH, REMOTE_MACHINES};
 use super::rest::eventually;
 use super::run::Run;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::up_to;
 
 /// The fault beside the deploy. None may lose a quorum write.

@@ -11,7 +11,7 @@ use super::history::Write;
 use super::items::{MAX_ITEMS, document};
 use super::plan::{Feature, Kind};
 use super::run::BucketRun;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::{pick, up_to};
 
 const BATCH_ITEMS: usize = 12;

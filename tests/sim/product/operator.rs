@@ -11,7 +11,7 @@ use super::coverage::Event;
 use super::history::Purge;
 use super::plan::{Feature, Kind, REMOTE_REGION};
 use super::run::BucketRun;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::pick;
 
 pub(super) const BUCKET_TTL: Duration = Duration::from_secs(4);

@@ -7,7 +7,7 @@ use quorate::sim::faults::{Event, SimFault};
 use quorate::sim::net::CrashKind;
 
 use super::plan::{LENGTH, MS};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::{pick, up_to};
 
 const CLOCK_ERRORS_MS: [i64; 6] = [-7_200_000, -7_200_000, -5_000, 5_000, 7_200_000, 7_200_000];

@@ -9,8 +9,8 @@ use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
 
 use super::fleet::{FleetFault, FleetPlan};
 use super::overlap;
+use crate::harness::SECOND;
 use crate::link_faults::{LinkFault, LinkFaultKind};
-use crate::sloppy::SECOND;
 use crate::sweep::{pick, up_to};
 
 /// Duration of the faults.

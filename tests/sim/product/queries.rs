@@ -17,8 +17,8 @@ use super::history::{Call, Reach, Read, Source};
 use super::items::{KIND, TERMS, items_in, name_of, terms_of};
 use super::plan::{Feature, LENGTH};
 use super::run::{BucketRun, Run};
+use crate::harness::SECOND;
 use crate::pages::pages;
-use crate::sloppy::SECOND;
 use crate::sweep::{pick, up_to};
 
 pub(super) const BUCKET_INDEX: &str = "whole";

@@ -17,7 +17,7 @@ use super::plan::{BucketPlan, Kind, Plan};
 use super::queries::{self, BUCKET_INDEX, Query};
 use super::run::{BucketRun, Failure, Run, simulate};
 use crate::down_members::{admit, complete};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::search_seeds;
 use crate::world::World;
 

@@ -11,7 +11,7 @@ use quorate::sim::net::CrashKind;
 use super::coverage::Event;
 use super::plan::{ABSENT_MACHINE, LENGTH, RELABELLED_MACHINE, REMOTE_REGION, Reshaping};
 use super::run::Run;
-use crate::sloppy::{SECOND, machine};
+use crate::harness::{SECOND, machine};
 use crate::sweep::up_to;
 use crate::world::newest_layouts;
 

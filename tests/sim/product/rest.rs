@@ -16,7 +16,7 @@ use super::plan::{BucketPlan, Feature, Kind, LENGTH};
 use super::queries::{self, BUCKET_INDEX, Query};
 use super::run::{BucketRun, Run};
 use super::{faults, feed, operator};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::pick;
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

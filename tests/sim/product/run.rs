@@ -17,7 +17,7 @@ use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
 use super::{clients, faults, feed, operator, queries, reshaping, rest, settings, undo};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
 /// Time after which a client abandons a request to a node that has crashed or is paused.

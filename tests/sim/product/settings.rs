@@ -20,7 +20,7 @@ use super::history::Call;
 use super::overlap::cuts_of;
 use super::plan::{BucketPlan, Kind, LENGTH, MS};
 use super::run::{BucketRun, Run};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::{pick, up_to};
 
 const DAY_MS: u64 = 86_400_000;

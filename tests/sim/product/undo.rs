@@ -21,7 +21,7 @@ use serde_json::json;
 use super::coverage::Event;
 use super::plan::MS;
 use super::run::Run;
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 use crate::sweep::{pick, up_to};
 use crate::world::id;
 

@@ -18,7 +18,7 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv};
 use tokio::io::{BufReader, DuplexStream};
 
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
 const NODES: usize = 3;

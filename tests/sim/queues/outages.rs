@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quorate::options::RedisOptions;
 
 use super::{Fault, NODES, World, check_seeds, run, run_with};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Increments two keys, and returns the first. The scripts of one node run together, since they share the second.
 const SCRIPT: &str = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quorate::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// A publisher's connection, and the number of a message on it.
 type MessageId = (u64, usize);

@@ -9,7 +9,7 @@ use quorate::options::RedisOptions;
 use quorate::sim::net::Link;
 
 use super::{Fault, NODES, World, check_seeds, run_with};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Takes jobs like Celery: it records one some time after the reply, and forgets it if it fails first.
 async fn work(world: &World, machine: usize, done: &RefCell<Vec<String>>) {

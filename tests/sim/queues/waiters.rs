@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 /// Commands that prepare a key, wait for it, add an element, and reply with `nil` only if no element is available.
 const KINDS: [[&str; 4]; 4] = [

@@ -18,10 +18,10 @@ use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
 
+use crate::harness::{SECOND, id, machine, sim, start_cluster};
 use crate::link_faults::{LinkFault, LinkFaultKind};
 use crate::options::number;
 use crate::random_faults::log_if_requested;
-use crate::sloppy::{SECOND, id, machine, sim, start_cluster};
 use crate::sweep::{pick, quick_or_full, up_to};
 use crate::world::{World, newest_layouts};
 

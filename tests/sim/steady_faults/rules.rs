@@ -9,7 +9,7 @@ use quorate::transport::messages::RequestBody;
 use serde_json::json;
 
 use super::{Fault, Onset, Plan, Run};
-use crate::sloppy::{SECOND, machine, sim};
+use crate::harness::{SECOND, machine, sim};
 use crate::world::newest_layouts;
 
 /// Returns the plan of a scenario that injects its own fault.

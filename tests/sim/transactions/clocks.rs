@@ -6,7 +6,7 @@ use quorate::{ReadOptions, WriteOptions};
 
 use super::progress::{id, start};
 use super::{account, number, request};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{ACCOUNTS, BUCKET, account, balances, request, transfer};
 use crate::degraded::{Fault, inject};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::World;
 
 pub(super) async fn start(time: SimTime, seed: u64) -> World {

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::check::{self, Call};
 use super::{ACCOUNTS, BUCKET, account, key, number, request, transfer};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
 const CLIENTS: usize = 5;

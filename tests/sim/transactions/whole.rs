@@ -11,7 +11,7 @@ use quorate::{Bucket, Kv};
 use serde_json::json;
 
 use super::{BUCKET, balances, transfer};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::snapshots::{await_success, begin, bootstrap, restore_cluster};
 use crate::sweep::scenario_seeds;
 

@@ -22,8 +22,8 @@ use quorate::{
 };
 use serde_json::json;
 
+use crate::harness::{SECOND, sim, start_cluster};
 use crate::intercept::{Call, Response, intercepting};
-use crate::sloppy::{SECOND, sim, start_cluster};
 use crate::sweep::{is_full, quick_or_full};
 use crate::world::{World, id, is_message, needs};
 

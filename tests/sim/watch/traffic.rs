@@ -14,8 +14,8 @@ use quorate::{Key, Level, ReadOptions, Until, WatchKv as _};
 use serde_json::json;
 
 use super::{BOUND, FOREVER, PROMPT, cached, four_nodes, key, near_cache, node, put, setup, store, value_after};
+use crate::harness::{SECOND, sim};
 use crate::older_fields::with_older_fields;
-use crate::sloppy::{SECOND, sim};
 use crate::sweep::quick_or_full;
 use crate::world::{World, id, is_message};
 

@@ -17,7 +17,7 @@ use super::{FOREVER, INTERVAL, follower, now, restore};
 use crate::changes::random::{Coverage, run, seeds};
 use crate::changes::rules::{setup, start};
 use crate::changes::{bucket, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::newest_layouts;
 
 /// Each key gets the value 1, then 2, and is deleted by this step.

@@ -19,7 +19,7 @@ use serde_json::json;
 use super::{FOREVER, INTERVAL, follower, now, restore};
 use crate::changes::rules::{is_replication, setup, start};
 use crate::changes::{bucket, id};
-use crate::sloppy::{SECOND, sim};
+use crate::harness::{SECOND, sim};
 use crate::world::{World, is_message, needs};
 
 type Bug = Option<&'static str>;

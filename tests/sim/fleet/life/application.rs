@@ -13,7 +13,7 @@ use quorate::{BucketHandle, ChangeCursor, ChangeOptions, HandleError, Kv as _, L
 use super::REGIONS;
 use crate::fleet::Checked;
 use crate::fleet::harness::{Fleet, Instance};
-use crate::sloppy::SECOND;
+use crate::harness::SECOND;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 /// The cache keys that are loaded and never written.

@@ -16,8 +16,8 @@ use self::controller::Deployment;
 use super::checks::check_unmarked;
 use super::harness::{Fleet, HOME, Setup};
 use super::{Checked, assert_fails, run};
+use crate::harness::SECOND;
 use crate::options::seeds;
-use crate::sloppy::SECOND;
 use crate::sweep::{is_full, pick, quick_or_full};
 
 const REGIONS: [&str; 2] = [HOME, "us"];
