@@ -14,6 +14,7 @@ pub mod config;
 mod daemon;
 mod export_format;
 mod lab;
+mod retry;
 mod support;
 
 #[cfg(all(feature = "backup", feature = "unstable"))]

@@ -12,12 +12,13 @@ use super::manifest::ManifestError;
 use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Location, Manifest, Meter, Part, Record, Repository};
 use crate::cli::export_format::ExportedSettings;
-use crate::client::{Client, is_worth_retrying};
+use crate::cli::retry::insist;
+use crate::client::Client;
 use crate::kv::Error;
 use crate::kv::admin::SnapshotView;
 use crate::kv::admin::backups::{MAX_READ_BYTES, SnapshotFile};
 use crate::platform::env::Env;
-use crate::protocol::pacing::{Backoff, TokenBucket};
+use crate::protocol::pacing::TokenBucket;
 use crate::protocol::snapshot;
 use crate::protocol::types::Bucket;
 use crate::protocol::types::sync::Mutex;
@@ -30,7 +31,6 @@ const DIRECTORY_PART_BYTES: u64 = 512 << 10;
 const CONCURRENCY: usize = 4;
 /// A paced read takes at most this fraction of a second's bytes.
 const READS_PER_SECOND: u64 = 8;
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(2) };
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Uploader<'a> {
@@ -69,19 +69,8 @@ impl<'a> Uploader<'a> {
         Self { repository, client, env, retry_for, part_bytes, read_bytes, pace, meter: Meter::default() }
     }
 
-    /// Repeats a request to the cluster while it fails for a reason that may pass.
     async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-        let clock = &self.env.clock;
-        let mut failures = 0;
-        let began = clock.now();
-        loop {
-            match request().await {
-                Err(error) if is_worth_retrying(&error) && clock.now().since(began) < self.retry_for => {}
-                result => return result,
-            }
-            clock.sleep(BACKOFF.delay(failures, self.env.entropy.u64())).await;
-            failures += 1;
-        }
+        insist(&self.env, self.retry_for, request, || {}).await
     }
 
     /// Fetches the lists of a snapshot's files and the buckets' settings.

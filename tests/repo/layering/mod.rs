@@ -30,7 +30,7 @@ const FOLDERS: [(&str, &[&str]); 11] = [
     ("client", &["*"]),
     ("node", &["inspect", "*"]),
     ("sim", &["*"]),
-    ("cli", &["export_format", "lab", "backup", "*"]),
+    ("cli", &["export_format", "retry", "lab", "backup", "*"]),
 ];
 
 /// Folders that use no runtime, clock, randomness or I/O.

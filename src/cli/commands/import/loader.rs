@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::progress::Progress;
 use super::row::{Expiry, Row, Version};
 use super::source::{BATCH_BYTES, Batch};
+use crate::cli::retry::{BACKOFF, insist, retry_delay};
 use crate::client::{Client, is_rate_limited, is_worth_retrying};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
@@ -24,10 +25,8 @@ use crate::kv::{
     WriteRequest,
 };
 use crate::platform::env::Env;
-use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
 
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 /// Number of repeats after which a row is written without an idempotency key, and so can race with another import.
 const MAX_REPLAYS: u8 = 3;
 
@@ -76,7 +75,9 @@ impl Loader<'_> {
                 first_attempt: None,
             })
             .collect();
-        let mut last_progress = clock.now();
+
+        // Progress extends the deadline.
+        let mut deadline = self.env.deadline_in(self.retry_for);
         let mut failures = 0;
         let mut window = rows.len();
         while !rows.is_empty() {
@@ -86,33 +87,28 @@ impl Loader<'_> {
             let result = self.advance(&mut rows).await;
             rows.extend(deferred);
             if updates_left(&rows) < before {
-                last_progress = clock.now();
+                deadline = self.env.deadline_in(self.retry_for);
                 failures = 0;
             }
-            if let Err(error) = result {
-                if is_rate_limited(&error) {
-                    clock.sleep(error.retry_after.unwrap_or(BACKOFF.base)).await;
-                    last_progress = clock.now();
-                    continue;
-                }
-                if !is_worth_retrying(&error) || clock.now().since(last_progress) >= self.retry_for {
-                    if !self.can_skip_key(&error) {
-                        return Err(error);
-                    }
-                    // One key can fail a whole request, so only a row that failed alone is rejected.
-                    if is_alone {
-                        self.reject(&rows.remove(0), &error);
-                        last_progress = clock.now();
-                    }
-                    window = 1;
-                    continue;
-                }
-                clock
-                    .sleep(error.retry_after.unwrap_or_default() + BACKOFF.delay(failures, self.env.entropy.u64()))
-                    .await;
+
+            let Err(error) = result else { continue };
+            if is_rate_limited(&error) {
+                clock.sleep(error.retry_after.unwrap_or(BACKOFF.base)).await;
+                deadline = self.env.deadline_in(self.retry_for);
+            } else if is_worth_retrying(&error) && !deadline.has_passed() {
+                clock.sleep(retry_delay(self.env, &error, failures)).await;
                 failures += 1;
                 // A node that is too slow for the whole batch would time out on every retry.
                 window = window.div_ceil(4);
+            } else if self.can_skip_key(&error) {
+                // One key can fail a whole request, so only a row that failed alone is rejected.
+                if is_alone {
+                    self.reject(&rows.remove(0), &error);
+                    deadline = self.env.deadline_in(self.retry_for);
+                }
+                window = 1;
+            } else {
+                return Err(error);
             }
         }
         Ok(())
@@ -182,19 +178,7 @@ impl Loader<'_> {
 
     /// Repeats a request for up to `retry_for` while it fails for a reason that may pass.
     pub(crate) async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-        let clock = &self.env.clock;
-        let mut failures = 0;
-        let began = clock.now();
-        loop {
-            let error = match request().await {
-                Err(error) if is_rate_limited(&error) => error,
-                Err(error) if is_worth_retrying(&error) && clock.now().since(began) < self.retry_for => error,
-                result => return result,
-            };
-            self.progress.add_retries(1);
-            clock.sleep(error.retry_after.unwrap_or_default() + BACKOFF.delay(failures, self.env.entropy.u64())).await;
-            failures += 1;
-        }
+        insist(self.env, self.retry_for, request, || self.progress.add_retries(1)).await
     }
 
     /// Runs the next step of every row and removes the finished ones. Returns the most serious error.
