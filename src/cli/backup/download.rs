@@ -4,24 +4,19 @@ use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::path::Path as ObjectPath;
-use object_store::{GetOptions, GetRange};
 
 use super::contents::open_part;
-use super::repository::file_path;
-use super::{BackupError, Location, Manifest, Meter, Part, Repository, Stored};
+use super::repository::{file_path, read_object};
+use super::{BackupError, Manifest, Meter, Part, Repository, Stored};
 use crate::kv::admin::backups::SnapshotFile;
 use crate::node::verify_snapshot::verify_snapshot;
-use crate::platform::env::Env;
 use crate::platform::storage::directories::{NOTE, STORE, SUMS, verify_file, with_path};
 use crate::protocol::snapshot;
 use crate::protocol::types::collect::CollectMap as _;
 
 const CONCURRENCY: usize = 4;
-const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the files that are missing or changed. Keeps the intact files of an earlier call.
 pub(crate) async fn download(
@@ -113,42 +108,6 @@ pub(crate) async fn check_spares(
         }
     }
     Ok(problems)
-}
-
-/// Passes an object to `consume`, and returns whether it exists. After a cut, it continues where it stopped.
-///
-/// `object_store` does that only until `retry_for` has passed since the first request, however much has arrived.
-pub(super) async fn read_object(
-    repository: &Repository,
-    object: &ObjectPath,
-    mut consume: impl FnMut(&[u8]) -> Result<(), BackupError>,
-) -> Result<bool, BackupError> {
-    let Some(mut found) = repository.get(object).await? else { return Ok(false) };
-    let size = found.meta.size;
-    let clock = Env::real().clock;
-    let mut offset = 0;
-    let mut failing_since = None;
-    loop {
-        let mut pieces = found.into_stream();
-        let error = loop {
-            match pieces.try_next().await {
-                Ok(Some(piece)) => {
-                    consume(&piece)?;
-                    offset += piece.len() as u64;
-                    failing_since = None;
-                }
-                Err(error) if offset < size => break error,
-                Ok(None) | Err(_) => return Ok(true),
-            }
-        };
-        let is_remote = matches!(repository.location, Location::S3 { .. });
-        if !is_remote || clock.now().since(*failing_since.get_or_insert(clock.now())) > repository.retry_for {
-            return Err(repository.error(&error));
-        }
-        clock.sleep(RESUME_DELAY).await;
-        let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };
-        found = repository.store.get_opts(object, rest).await.map_err(|error| repository.error(&error))?;
-    }
 }
 
 /// Reads a downloaded part as both kinds of restore would. `scratch` is an empty directory.

@@ -1,11 +1,17 @@
-//! Errors of backups.
+//! Errors of backups and archives.
 
-use super::archive::ArchiveError;
-use super::manifest::ManifestError;
+use std::time::Duration;
+
 use crate::kv;
+use crate::kv::wire::date::rfc3339;
 use crate::platform::storage::StorageError;
 use crate::protocol::ring::NoMajority;
 use crate::protocol::snapshot::NAME_MAX;
+use crate::protocol::types::{Bucket, Wall};
+
+/// The format of the manifests that this release writes and reads.
+pub(super) const FORMAT: u64 = 1;
+pub(super) const MAX_MANIFEST_BYTES: u64 = 256 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
@@ -63,4 +69,54 @@ impl BackupError {
     pub(super) fn damaged_part(member: &str, cause: &impl std::fmt::Display) -> Self {
         Self::DamagedPart { member: member.to_owned(), cause: cause.to_string() }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ManifestError {
+    #[error("is not a valid manifest: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("has format {0}, but this version of Quorate reads only format {FORMAT}; use a later one")]
+    Format(u64),
+    #[error("has changed: its checksum does not match")]
+    Checksum,
+    #[error("is missing")]
+    Missing,
+    #[error("belongs to an earlier backup of this name; delete that object")]
+    OtherBackup,
+    #[error("is larger than {MAX_MANIFEST_BYTES} bytes")]
+    TooLarge,
+    #[error("has an invalid {0}")]
+    Invalid(&'static str),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArchiveError {
+    #[error("the archive has no restore point of bucket {0}")]
+    NoPoint(Bucket),
+    #[error("the archive of this bucket has no chain {0:?}")]
+    NoChain(String),
+    #[error("{} is before the first restore point, which ends at {}", rfc3339(*.time), rfc3339(*.first))]
+    TooEarly { time: Wall, first: Wall },
+    #[error("the restore point nearest to {} is from {}, and the changes between them are unknown", rfc3339(*.time), rfc3339(*.nearest))]
+    Gap { time: Wall, nearest: Wall },
+    #[error("the time is ambiguous, because several clusters have archived this bucket: {0}")]
+    SeveralClusters(String),
+    #[error("the time is ambiguous, because the clock was set back and passed it twice: {0}")]
+    RepeatedTime(String),
+    #[error("the bucket may have been purged or lost between {} and {}, when its feed was interrupted", rfc3339(*.from), rfc3339(*.to))]
+    Interrupted { from: Wall, to: Wall },
+    #[error("the segment {0} is missing")]
+    Missing(String),
+    #[error("the segment {segment} is damaged: {cause}")]
+    Damaged { segment: String, cause: String },
+    #[error("the segment {0} was written by a newer release")]
+    NewerFormat(String),
+    #[error("this archive has the keys with the prefix {0:?}, which does not match --prefix")]
+    OtherPrefix(String),
+    #[error("{0}")]
+    Omitted(String),
+    #[error("the node cannot report complete pages of a change feed")]
+    OldNode,
+    #[error("this machine's clock differs from the cluster's by {0:.1?}, so the follower stores nothing")]
+    ClockSkew(Duration),
 }

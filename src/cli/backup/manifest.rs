@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::BackupError;
+use super::error::{FORMAT, ManifestError};
 use crate::cli::export_format::ExportedSettings;
 use crate::kv::admin::BucketDetails;
 use crate::kv::admin::backups::SnapshotFile;
@@ -15,9 +16,6 @@ use crate::protocol::ring::{Layout, Member};
 use crate::protocol::snapshot;
 use crate::protocol::types::secret::without_bom;
 use crate::protocol::types::{Bucket, StoreId, Wall};
-
-const FORMAT: u64 = 1;
-pub(super) const MAX_MANIFEST_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Manifest {
@@ -46,24 +44,6 @@ struct Fields {
     #[serde(default)]
     default_limits: ExportedSettings,
     parts: Vec<Part>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ManifestError {
-    #[error("is not a valid manifest: {0}")]
-    Json(#[from] serde_json::Error),
-    #[error("has format {0}, but this version of Quorate reads only format {FORMAT}; use a later one")]
-    Format(u64),
-    #[error("has changed: its checksum does not match")]
-    Checksum,
-    #[error("is missing")]
-    Missing,
-    #[error("belongs to an earlier backup of this name; delete that object")]
-    OtherBackup,
-    #[error("is larger than {MAX_MANIFEST_BYTES} bytes")]
-    TooLarge,
-    #[error("has an invalid {0}")]
-    Invalid(&'static str),
 }
 
 fn checksum(fields: &mut Value) -> String {

@@ -20,6 +20,7 @@ mod s3;
 mod s3_http;
 mod s3_listing;
 mod s3_signature;
+mod snapshot_name;
 mod upload;
 
 pub(crate) use contents::Contents;
@@ -30,4 +31,5 @@ pub(crate) use manifest::{Manifest, Part};
 pub(crate) use meter::Meter;
 pub(crate) use prune::{ABANDONED_AFTER, Pruned, delete, prune};
 pub(crate) use repository::{Record, Repository, Stored};
+pub(crate) use snapshot_name::SnapshotName;
 pub(crate) use upload::Uploader;

@@ -22,10 +22,12 @@ use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error as StoreError, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{
+    Error as StoreError, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+};
 
-use super::download::read_object;
-use super::manifest::{MAX_MANIFEST_BYTES, ManifestError, is_hex};
+use super::error::{MAX_MANIFEST_BYTES, ManifestError};
+use super::manifest::is_hex;
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
 use crate::platform::env::Env;
@@ -40,6 +42,7 @@ pub(super) const PRUNES: &str = "prunes";
 /// Time for which the first request is repeated, so that a wrong endpoint is reported soon.
 const FIRST_CONTACT: Duration = Duration::from_secs(10);
 const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Repository {
     pub(crate) location: Location,
@@ -397,5 +400,41 @@ fn store_error(location: &Location, error: &StoreError) -> BackupError {
         BackupError::Credentials { location, cause }
     } else {
         BackupError::Store { location, cause }
+    }
+}
+
+/// Passes an object to `consume`, and returns whether it exists. After a cut, it continues where it stopped.
+///
+/// `object_store` does that only until `retry_for` has passed since the first request, however much has arrived.
+pub(super) async fn read_object(
+    repository: &Repository,
+    object: &Path,
+    mut consume: impl FnMut(&[u8]) -> Result<(), BackupError>,
+) -> Result<bool, BackupError> {
+    let Some(mut found) = repository.get(object).await? else { return Ok(false) };
+    let size = found.meta.size;
+    let clock = Env::real().clock;
+    let mut offset = 0;
+    let mut failing_since = None;
+    loop {
+        let mut pieces = found.into_stream();
+        let error = loop {
+            match pieces.try_next().await {
+                Ok(Some(piece)) => {
+                    consume(&piece)?;
+                    offset += piece.len() as u64;
+                    failing_since = None;
+                }
+                Err(error) if offset < size => break error,
+                Ok(None) | Err(_) => return Ok(true),
+            }
+        };
+        let is_remote = matches!(repository.location, Location::S3 { .. });
+        if !is_remote || clock.now().since(*failing_since.get_or_insert(clock.now())) > repository.retry_for {
+            return Err(repository.error(&error));
+        }
+        clock.sleep(RESUME_DELAY).await;
+        let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };
+        found = repository.store.get_opts(object, rest).await.map_err(|error| repository.error(&error))?;
     }
 }

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 
-use super::manifest::ManifestError;
+use super::error::ManifestError;
 use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Location, Manifest, Meter, Part, Record, Repository};
 use crate::cli::export_format::ExportedSettings;

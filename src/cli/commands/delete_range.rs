@@ -5,11 +5,11 @@ use std::time::Duration;
 use indicatif::HumanCount;
 use serde_json::json;
 
-use super::bucket::parse_bucket;
 use super::keys::{gap_line, render_page};
 use crate::cli::support::args::{DeleteArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
 use crate::kv::range_delete::{RangeDelete, listing_levels};

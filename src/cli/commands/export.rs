@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::bucket::parse_bucket;
 use super::index::BucketIndexes;
 use super::keys::gap_line;
 use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
 use crate::client::Client;
 use crate::datatypes::redis::is_summary;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use comfy_table::Cell;
 
-use super::bucket::parse_bucket;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Failure, OutputStyle, json, note, print, size, table};
 use crate::kv::usage::{HotEntry, HotView};
 use crate::protocol::types::escape;

@@ -7,11 +7,10 @@ use clap::Args;
 use comfy_table::Cell;
 use serde_json::json;
 
-use super::bucket::parse_bucket;
 use super::index::QueryArgs;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
-use crate::cli::support::object_io::preview;
+use crate::cli::support::object_io::{parse_bucket, preview};
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, print_if_open, table};
 use crate::client::Client;
 use crate::kv::admin::BucketView;

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use clap::Args;
 use serde::Serialize;
 
-use super::bucket::parse_bucket;
 use super::keys::escaped;
 use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
-use crate::cli::support::object_io::object_id;
+use crate::cli::support::object_io::{object_id, parse_bucket};
 use crate::cli::support::output::{Exit, Failure, print_if_open, warn};
 use crate::cli::support::staged_file::write_failure;
 use crate::kv::cache::is_outage;

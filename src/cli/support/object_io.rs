@@ -21,7 +21,7 @@ const SEEN_DIGITS: usize = 12;
 const MAX_STDIN_BYTES: u64 = 64 << 20;
 
 /// Advice printed for an invalid bucket name.
-pub(crate) const BUCKET_NAME_ADVICE: &str = "use a name such as `carts` or `eu.orders-2026`";
+const BUCKET_NAME_ADVICE: &str = "use a name such as `carts` or `eu.orders-2026`";
 
 /// Prints a request's per-replica trace to stderr.
 pub(crate) async fn show_explain(client: &Client, id: &ObjectId, explain: &Explain) {
@@ -31,6 +31,10 @@ pub(crate) async fn show_explain(client: &Client, id: &ObjectId, explain: &Expla
     note(explain_table(explain, &nodes, &placement.degraded, OutputStyle::stderr()).trim_end());
 }
 
+pub(crate) fn parse_bucket(name: &str) -> Result<Bucket, Failure> {
+    Bucket::new(name).map_err(|error| Failure::new(Exit::Usage, error.to_string(), BUCKET_NAME_ADVICE))
+}
+
 pub(crate) fn object_id(object: &ObjectArgs) -> Result<ObjectId, Failure> {
     let usage = |text: String, next: &str| Failure::new(Exit::Usage, text, next);
     let (bucket, key) = match &object.key {
@@ -38,7 +42,7 @@ pub(crate) fn object_id(object: &ObjectArgs) -> Result<ObjectId, Failure> {
         None => (object.bucket.split_once('/'))
             .ok_or_else(|| usage("the key is missing".into(), "give BUCKET KEY, or BUCKET/KEY"))?,
     };
-    let bucket = Bucket::new(bucket).map_err(|error| usage(error.to_string(), BUCKET_NAME_ADVICE))?;
+    let bucket = parse_bucket(bucket)?;
     let key = Key::new(key.to_owned()).map_err(|error| usage(error.to_string(), "another key"))?;
     Ok(ObjectId::new(bucket, key))
 }

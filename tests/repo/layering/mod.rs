@@ -6,7 +6,7 @@
 mod planted;
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use source::{PathUse, Scan, has_prefix, module_of, sources, test_files};
@@ -207,6 +207,37 @@ fn modules_import_only_lower_layers() {
     let problems: Vec<String> =
         sources.iter().flat_map(|(file, text)| violations(file, text, tests.contains(file))).collect();
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
+}
+
+/// These folders have too many modules to list in order, so any order will do. A module may still use its parent's items.
+#[test]
+fn commands_and_backups_have_no_import_circles() {
+    let sources = sources();
+    let tests = test_files(&sources);
+    let is_checked = |file: &str| file.starts_with("cli/commands/") || file.starts_with("cli/backup/");
+    let mut imports = BTreeSet::new();
+    let mut reexports = BTreeMap::new();
+    for (file, text) in sources.iter().filter(|(file, _)| is_checked(file)) {
+        let module = module_of(file);
+        for PathUse { path, .. } in Scan::of(file, text, tests.contains(file)).paths.iter().filter(|used| !used.test) {
+            if path[0] == "crate" {
+                let shared = module.iter().zip(&path[1..]).take_while(|(own, other)| own == other).count();
+                imports.extend(
+                    module.get(..=shared).zip(path.get(1..=shared + 1)).map(|(a, b)| (a.join("/"), b.join("/"))),
+                );
+            } else if let [child, item] = &path[..] {
+                let folder = module.join("/");
+                reexports.insert(format!("{folder}/{item}"), format!("{folder}/{child}"));
+            }
+        }
+    }
+
+    // An import of a module that imports nothing is in no circle. Removing those again and again leaves the circles.
+    let mut left: Vec<_> = imports.iter().map(|(from, to)| (from, reexports.get(to).unwrap_or(to))).collect();
+    while let Some(leaf) = left.iter().position(|(from, to)| from == to || left.iter().all(|(other, _)| other != to)) {
+        left.swap_remove(leaf);
+    }
+    assert!(left.is_empty(), "these imports lead into a circle: {left:#?}");
 }
 
 #[test]

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::replay::ROWS;
-use super::segment::KeyState;
-use super::timeline::changed_row_error;
+use super::row::{KeyState, ROWS, changed_row_error};
 use crate::platform::storage::{Storage, StorageError};
 use crate::protocol::types::{Key, Wall};
 

@@ -9,13 +9,13 @@
 
 mod audit;
 mod catalog;
-mod error;
 mod follower;
 mod history;
 mod name;
 mod omitted;
 mod open_chain;
 mod replay;
+mod row;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -24,12 +24,13 @@ mod undo;
 #[cfg(feature = "unstable")]
 pub mod unstable;
 
+pub(crate) use super::error::ArchiveError;
 pub(crate) use catalog::{Catalog, Chain, Moment, Point};
-pub(crate) use error::ArchiveError;
 pub(crate) use follower::{FollowOptions, Follower};
 pub(crate) use history::{EventKind, KeyHistory, Period};
 pub(crate) use omitted::Omitted;
 pub(crate) use replay::{Replay, verify};
-pub(crate) use segment::{Header, KeyState};
+pub(crate) use row::KeyState;
+pub(crate) use segment::Header;
 pub(crate) use timeline::Timeline;
 pub(crate) use undo::{KeyPlan, Undo, UnplacedPurge, Verdict};

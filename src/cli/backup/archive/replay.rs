@@ -6,15 +6,13 @@ use std::ops::Bound::Unbounded;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use super::name::SegmentName;
-use super::segment::{Header, KeyState, Segment};
-use super::timeline::changed_row_error;
+use super::row::{KeyState, ROWS, changed_row_error};
+use super::segment::{Header, Segment};
 use super::{ArchiveError, Chain, Point};
 use crate::cli::backup::{BackupError, Meter, Repository};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage};
+use crate::platform::storage::{Batch, Durability, Storage};
 
 const CONCURRENT_DOWNLOADS: usize = 8;
-/// A keyspace whose keys need no particular form.
-pub(super) const ROWS: Keyspace = Keyspace::Meta;
 
 pub(crate) struct Replay<'a> {
     pub(crate) repository: &'a Repository,

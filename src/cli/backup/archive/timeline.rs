@@ -11,8 +11,9 @@ use futures_util::TryStreamExt as _;
 
 use super::history::{KeyHistory, Period};
 use super::name::SegmentName;
-use super::replay::{ROWS, download_all};
-use super::segment::{self, Header, KeyState};
+use super::replay::download_all;
+use super::row::{KeyState, ROWS, changed_row_error};
+use super::segment::{self, Header};
 use super::{ArchiveError, Catalog, Point};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::kv::{ChangeOptions, ChangePage, Error, ErrorReason, MAX_PAGE_KEYS};
@@ -334,8 +335,4 @@ fn row_key(key: &Key, step: u32, number: u32) -> Bytes {
 
 fn step_of(stored: &[u8]) -> usize {
     stored[stored.len() - POSITION_BYTES..][..4].iter().fold(0, |step, byte| step << 8 | usize::from(*byte))
-}
-
-pub(super) fn changed_row_error() -> StorageError {
-    StorageError::Io("a row in the temporary directory has changed".to_owned())
 }

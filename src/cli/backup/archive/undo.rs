@@ -3,7 +3,7 @@
 //! It reverts a change only if the key's history proves that the change lies in the period, and that none has followed.
 
 use super::history::{Event, EventKind, KeyHistory, Period};
-use super::segment::KeyState;
+use super::row::KeyState;
 use super::timeline::Timeline;
 use crate::kv::wire::date::rfc3339;
 use crate::platform::storage::StorageError;

@@ -5,7 +5,7 @@ use clap::Args;
 use super::endpoints::remove_cut_off;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
-use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
+use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, SnapshotName, Uploader};
 use crate::cli::commands::snapshot::watch;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
@@ -38,38 +38,6 @@ pub(super) struct CreateArgs {
     rate: usize,
     #[command(flatten)]
     admin: AdminArgs,
-}
-
-/// The name of a backup's snapshot: `backup-`, a hash of the URL and the backup's name, `-`, and a random number.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct SnapshotName {
-    backup: u32,
-    attempt: u32,
-}
-
-impl SnapshotName {
-    fn new(repository: &Repository, name: &str, env: &Env) -> Self {
-        let [a, b, c, d, ..] = *blake3::hash(format!("{}/{name}", repository.location).as_bytes()).as_bytes();
-        Self { backup: u32::from_be_bytes([a, b, c, d]), attempt: env.entropy.u64() as u32 }
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (backup, attempt) = text.strip_prefix("backup-")?.split_once('-')?;
-        let name =
-            Self { backup: u32::from_str_radix(backup, 16).ok()?, attempt: u32::from_str_radix(attempt, 16).ok()? };
-        (name.to_string() == text).then_some(name)
-    }
-}
-
-/// Returns whether a snapshot exists only until a backup has uploaded it.
-pub(in crate::cli::commands) fn is_temporary_snapshot(name: &str) -> bool {
-    SnapshotName::parse(name).is_some()
-}
-
-impl std::fmt::Display for SnapshotName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "backup-{:08x}-{:08x}", self.backup, self.attempt)
-    }
 }
 
 pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {

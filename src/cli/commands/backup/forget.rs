@@ -2,9 +2,9 @@
 
 use clap::Args;
 
-use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Failure, note};
 
 pub(super) const HELP: &str = "\

@@ -7,8 +7,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc::{self, Sender};
 
 use super::collection::CollectionWriter;
-use super::restore::RestoreArgs;
-use super::target::Target;
+use super::restore_args::RestoreArgs;
+use super::target::{Target, check_row};
 use crate::cli::backup::{BackupError, Contents, Manifest};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
 use crate::cli::export_format::ExportedSettings;
@@ -21,7 +21,7 @@ use crate::kv::batch::MAX_BATCH_OPS;
 use crate::kv::views;
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, Key, Wall};
+use crate::protocol::types::{Bucket, Key};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -44,12 +44,6 @@ pub(super) fn loader<'a>(target: &Target<'_>, retry_for: Duration, env: &'a Env,
         env,
         progress,
     }
-}
-
-/// Checks a row against the bucket that it is restored to.
-pub(super) fn check_row(row: Row, limits: &Limits, now: Wall) -> Result<Row, String> {
-    let row = limits.check(row).map_err(|error| error.to_string())?;
-    row.check_attributes(now).map(|()| row).map_err(|error| error.detail)
 }
 
 /// The rows of the next batch.

@@ -15,7 +15,9 @@ mod points;
 mod progress;
 mod prune;
 mod restore;
+mod restore_args;
 mod restore_at;
+mod restore_buckets;
 mod target;
 mod undo;
 mod verify;
@@ -28,7 +30,6 @@ use crate::cli::backup::{Manifest, Repository};
 use crate::cli::support::output::{Exit, Failure, warn};
 use crate::cli::support::signals::Signals;
 use crate::protocol::types::parse;
-pub(super) use create::is_temporary_snapshot;
 pub(super) use fetch::fetch_member;
 
 pub(super) const BACKUP: &str = "\
@@ -71,7 +72,7 @@ enum BackupCommand {
     Verify(verify::VerifyArgs),
     /// Write a backup's buckets, or a bucket as it was at a time, into a running cluster.
     #[command(after_help = restore::HELP)]
-    Restore(restore::RestoreArgs),
+    Restore(restore_args::RestoreArgs),
     /// List the archived changes of one key.
     #[command(after_help = history::HELP)]
     History(history::HistoryArgs),

@@ -1,7 +1,7 @@
 //! The parts that `restore --at`, `undo` and `history` share: times, the description of a point, and its rows.
 
-use super::load::check_row;
 use super::original::Original;
+use super::target::check_row;
 use crate::cli::backup::archive::{ArchiveError, KeyState, Moment, Point};
 use crate::cli::backup::{BackupError, Repository};
 use crate::cli::commands::import::{Limits, Row};

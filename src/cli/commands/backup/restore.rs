@@ -1,34 +1,24 @@
 //! `quorate backup restore`: downloads a backup, and writes its keys into a running cluster as a client does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
-
-use clap::Args;
 
 use super::endpoints::remove_cut_off;
 use super::fetch::{check_space, fetch_parts};
 use super::load::load;
 use super::original::Original;
-use super::points::{parse_moment, point_json};
+use super::restore_args::RestoreArgs;
 use super::restore_at::restore_at;
+use super::restore_buckets::{FailedBuckets, restore_all};
 use super::target::Target;
-use super::{RepositoryArgs, warn_of_absent};
-use crate::cli::backup::archive::{Moment, Point};
+use super::warn_of_absent;
 use crate::cli::backup::{BackupError, Contents, Manifest};
-use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::commands::import::Totals;
-use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
-use crate::cli::support::output::{Exit, Failure, json, note, print, warn};
-use crate::client::Client;
-use crate::kv::ErrorCode;
+use crate::cli::support::object_io::parse_bucket;
+use crate::cli::support::output::{Exit, Failure, warn};
 use crate::kv::admin::BucketView;
-use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const HELP: &str = "\
 Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and
@@ -43,54 +33,6 @@ Examples:
   quorate backup restore s3://backups/shop --name monday --bucket carts --into old-carts --prefix eu/
   quorate backup restore s3://backups/shop --name monday                 all buckets
   quorate backup restore s3://backups/shop --at 2027-01-31T14:02:00Z --bucket carts --into old-carts";
-
-#[derive(Args, Debug)]
-pub(super) struct RestoreArgs {
-    #[command(flatten)]
-    pub(super) repository: RepositoryArgs,
-    /// The backup.
-    #[arg(long, required_unless_present = "at")]
-    name: Option<String>,
-    /// Restore from the archive instead, as the bucket was at this time, such as 2027-01-31T14:02:00Z, or `latest`.
-    #[arg(long, value_name = "TIME", requires = "bucket", conflicts_with_all = ["name", "without"], value_parser = parse_moment)]
-    at: Option<Moment>,
-    /// With --at, use only this chain of `quorate backup list`.
-    #[arg(long, conflicts_with = "name")]
-    pub(super) chain: Option<String>,
-    /// With --at, accept a restore point that is over a minute older than the time.
-    #[arg(long, conflicts_with = "name")]
-    pub(super) accept_gap: bool,
-    /// The bucket to restore. Default: all.
-    #[arg(long)]
-    bucket: Option<String>,
-    /// Write to this bucket instead.
-    #[arg(long, value_name = "BUCKET", requires = "bucket")]
-    into: Option<String>,
-    /// Restore only the keys with this prefix.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub(super) prefix: String,
-    /// Leave the keys that have a value, and restore the others.
-    #[arg(long, conflicts_with = "overwrite")]
-    pub(super) skip_existing: bool,
-    /// Replace the values of keys that the backup also has.
-    #[arg(long)]
-    pub(super) overwrite: bool,
-    /// Do not create the backup's indexes.
-    #[arg(long)]
-    no_indexes: bool,
-    /// Do not use this member's part, because it is damaged; may be repeated.
-    #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
-    pub(super) without: Vec<String>,
-    /// Also restore the buckets of which the remaining parts have no majority. Acknowledged writes may be missing,
-    /// deleted keys may return, and transactions may be partial.
-    #[arg(long, requires = "without")]
-    accept_data_loss: bool,
-    /// Batches of up to 100 keys in flight.
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub(super) concurrency: u8,
-    #[command(flatten)]
-    admin: AdminArgs,
-}
 
 pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     remove_cut_off(&mut args.admin).await;
@@ -152,7 +94,7 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
         failed.check(&target_of(source)).await?;
     }
     let mut targets: Vec<_> = sources.iter().map(target_of).collect();
-    targets.retain(|target| !failed.failures.contains_key(&target.bucket));
+    targets.retain(|target| !failed.contains(&target.bucket));
     // A cache needs its backing bucket.
     targets.sort_by_key(Target::is_cache);
     let load = async |target: &Target<'_>, view: &BucketView| load(&args, &manifest, &contents, target, view).await;
@@ -160,50 +102,6 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     warn_of_absent(&manifest);
     let mut causes = lacking.into_iter().map(|(_, cause)| cause).chain(unknown.filter(|_| !args.accept_data_loss));
     causes.next().map_or(Ok(()), |cause| Err(cause.into()))
-}
-
-/// The buckets that a restore has given up on, in order to continue with the others.
-pub(super) struct FailedBuckets<'a> {
-    client: &'a Client,
-    args: &'a RestoreArgs,
-    failures: BTreeMap<Bucket, Failure>,
-}
-
-impl<'a> FailedBuckets<'a> {
-    pub(super) const fn new(client: &'a Client, args: &'a RestoreArgs) -> Self {
-        Self { client, args, failures: BTreeMap::new() }
-    }
-
-    /// Records a bucket that cannot be restored. Fails if the user must first choose what happens to its keys.
-    pub(super) async fn check(&mut self, target: &Target<'_>) -> Result<(), Failure> {
-        match Box::pin(target.needs_choice(self.args)).await {
-            Ok(false) => Ok(()),
-            Ok(true) => {
-                let text = format!("bucket {} has keys, so nothing was restored", target.bucket);
-                let next = "add --skip-existing to keep its values, which also continues an interrupted restore, or \
-                    --overwrite to replace them, or restore --into another bucket";
-                Err(Failure::new(Exit::Condition, text, next))
-            }
-            Err(failure) => {
-                let text = format!("{} is not restored: {}", target.bucket, failure.text);
-                self.record(&target.bucket, Failure { text, ..failure }).await
-            }
-        }
-    }
-
-    /// Prints and records a failure, or returns it if no other bucket could be restored.
-    async fn record(&mut self, bucket: &Bucket, failure: Failure) -> Result<(), Failure> {
-        if self.args.bucket.is_some() {
-            return Err(failure);
-        }
-        let probe = Box::pin(self.client.buckets(PROBE_TIMEOUT)).await;
-        if probe.is_err_and(|error| error.code == ErrorCode::Unreachable) {
-            return Err(failure);
-        }
-        let _exit = failure.report();
-        self.failures.insert(bucket.clone(), failure);
-        Ok(())
-    }
 }
 
 /// Returns the buckets that have settings or indexes.
@@ -223,80 +121,4 @@ fn select(backup: &str, all: BTreeSet<Bucket>, only: Option<Bucket>) -> Result<B
             Err(Failure::new(Exit::NotFound, text, "choose one of those, or an earlier backup"))
         }
     }
-}
-
-/// Creates each bucket, has `load` write its keys, and reports the totals. `point` is set for an archive.
-pub(super) async fn restore_all(
-    args: &RestoreArgs,
-    targets: &[Target<'_>],
-    mut failed: FailedBuckets<'_>,
-    point: Option<&Point<'_>>,
-    mut load: impl AsyncFnMut(&Target<'_>, &BucketView) -> Result<Totals, Failure>,
-) -> Result<(), Failure> {
-    let mut reports = Vec::new();
-    let mut rejected = 0;
-    let again = if args.overwrite { "run the command again" } else { "run the command again with --skip-existing" };
-    for target in targets {
-        let incomplete = |failure: Failure| Failure {
-            text: format!("the restore of {} is incomplete: {}", target.bucket, failure.text),
-            next: format!("{}; then {again}", failure.next),
-            ..failure
-        };
-        Box::pin(target.warn_of_lower_fencing_tokens()).await;
-        // Such a bucket has no conditional write, and a response does not show what the write replaced.
-        if args.skip_existing && target.original.kind == BucketKind::LastWriteWins {
-            let text = format!(
-                "{} has mode=lww, so --skip-existing can replace a value that a client writes during the restore; stop \
-             its writers, or restore --into another bucket",
-                target.bucket
-            );
-            warn("warning:", &text);
-        }
-        let prepared = target.prepare().await;
-        let indexed =
-            if prepared.is_ok() && !args.no_indexes { Box::pin(target.create_indexes()).await } else { Ok(()) };
-        let loaded = match prepared {
-            Ok(view) => Box::pin(load(target, &view)).await,
-            Err(failure) => Err(failure),
-        };
-        let totals = match loaded {
-            Ok(totals) => totals,
-            Err(failure) => {
-                failed.record(&target.bucket, incomplete(failure)).await?;
-                continue;
-            }
-        };
-        note(&format!("{}: {totals}", target.bucket));
-        rejected += totals.rejected;
-        let mut report = serde_json::json!({
-            "bucket": target.bucket.as_str(),
-            "restored": totals.imported,
-            "skipped": totals.skipped,
-            "conflicts": totals.conflicts,
-            "rejected": totals.rejected,
-        });
-        if let Some(point) = point {
-            report["expired"] = totals.expired.into();
-            report["point"] = point_json(point);
-        }
-        reports.push(report);
-        if let Err(failure) = indexed {
-            failed.record(&target.bucket, failure).await?;
-        }
-    }
-    let names: Vec<_> = failed.failures.keys().map(Bucket::as_str).collect();
-    if args.admin.connection.output == Some(Format::Json) {
-        print(&json(&serde_json::json!({ "buckets": reports, "failed": names }))?)?;
-    }
-    if let Some(first) = failed.failures.values().next() {
-        let text = format!("the restore failed for the buckets [{}]", names.join(", "));
-        return Err(Failure::new(first.exit, text, format!("correct the causes named above, then {again}")));
-    }
-    if rejected > 0 {
-        let next = format!(
-            "correct the causes named above, such as a limit that `quorate bucket set` can raise, then {again}"
-        );
-        return Err(Failure::new(Exit::Failed, format!("{rejected} keys were rejected"), next));
-    }
-    Ok(())
 }

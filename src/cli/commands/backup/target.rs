@@ -5,15 +5,14 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::original::Original;
-use super::restore::RestoreArgs;
-use crate::cli::commands::import::has_keys;
+use crate::cli::commands::import::{Limits, Row, has_keys};
 use crate::cli::commands::index::BucketIndexes;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, Wall};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The settings that a smaller cluster, or one with other regions, may refuse.
@@ -66,16 +65,16 @@ impl Target<'_> {
         Ok(view)
     }
 
-    /// Returns whether the bucket has keys, and `args` do not specify what happens to them. Fails if it cannot be
-    /// restored.
-    pub(super) async fn needs_choice(&self, args: &RestoreArgs) -> Result<bool, Failure> {
+    /// Returns whether the bucket has keys with `prefix`, and the user has not chosen what happens to them. Fails if it
+    /// cannot be restored.
+    pub(super) async fn needs_choice(&self, prefix: &str, has_chosen: bool) -> Result<bool, Failure> {
         self.view().await?;
-        let is_allowed = args.overwrite || args.skip_existing || self.is_cache();
+
         // A bucket that cannot be listed keeps its values, as with --skip-existing.
-        if is_allowed || !self.is_addressable() {
+        if has_chosen || self.is_cache() || !self.is_addressable() {
             return Ok(false);
         }
-        has_keys(self.client, &self.bucket, &args.prefix, TIMEOUT).await
+        has_keys(self.client, &self.bucket, prefix, TIMEOUT).await
     }
 
     /// Warns if the bucket's new versions can be lower than those that the original's locks have issued.
@@ -177,4 +176,10 @@ impl Target<'_> {
         settings.extend(original.group_by.as_deref().map(|delimiter| ("group_by".to_owned(), delimiter.into())));
         settings
     }
+}
+
+/// Checks a row against the bucket that it is restored to.
+pub(super) fn check_row(row: Row, limits: &Limits, now: Wall) -> Result<Row, String> {
+    let row = limits.check(row).map_err(|error| error.to_string())?;
+    row.check_attributes(now).map(|()| row).map_err(|error| error.detail)
 }

@@ -104,7 +104,7 @@ async fn verify_archives(repository: &Repository) -> Result<Vec<Verdict>, Failur
             with_progress("verify", &meter, archive::verify(repository, &chain, &meter, &mut omitted)).await?;
         let is_partial = problems.is_empty() && !omitted.is_empty();
         if !omitted.is_empty() {
-            problems.push(ArchiveError::Omitted(omitted));
+            problems.push(ArchiveError::Omitted(omitted.to_string()));
         }
         verdicts.push(Verdict {
             name: Some(format!("chain {} of {}", chain.name, chain.name.bucket)),

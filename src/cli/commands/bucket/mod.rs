@@ -20,7 +20,7 @@ use super::index::BucketIndexes;
 use crate::cli::config;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
-use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
@@ -81,10 +81,6 @@ pub(super) async fn bucket(args: BucketArgs) -> Result<(), Failure> {
         BucketCommand::Delete(args) => purge_or_delete(args, false).await,
         BucketCommand::Stranded(args) => stranded::run(args).await,
     }
-}
-
-pub(super) fn parse_bucket(name: &str) -> Result<Bucket, Failure> {
-    Bucket::new(name).map_err(|error| Failure::new(Exit::Usage, error.to_string(), BUCKET_NAME_ADVICE))
 }
 
 fn change_failure(error: &Error) -> Failure {

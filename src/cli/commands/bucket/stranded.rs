@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::MIN_LIST_TIMEOUT;
 use super::args::StrandedArgs;
-use super::{MIN_LIST_TIMEOUT, parse_bucket};
 use crate::cli::commands::export::LineWriter;
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::cli::support::connect::client;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, confirm, note, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;

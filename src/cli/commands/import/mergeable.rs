@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::error::RowError;
 use super::row::{Expiry, Row};
 use crate::kv::admin::BucketView;
-use crate::kv::{Lifetime, Update, Value};
+use crate::kv::{Lifetime, SiblingView, Update, Value};
 use crate::protocol::causality::mergeable::{DataType, MAX_ENTRIES};
 use crate::protocol::types::parse::excerpt;
 
@@ -56,8 +56,20 @@ impl MergeableBucket {
     }
 }
 
+impl Row {
+    /// Returns whether a key has a part of this row and nothing else, as after an interruption.
+    pub(crate) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
+        let are_own = siblings.iter().all(|sibling| self.has(sibling));
+        if self.updates.len() < 2 {
+            return are_own && siblings.len() != self.versions.len();
+        }
+        let stored = siblings.first().and_then(|sibling| sibling.value.as_ref());
+        !are_own && stored.zip(self.values().next()).is_some_and(|(part, whole)| is_part_of(&part.bytes, &whole.bytes))
+    }
+}
+
 /// Returns whether some of the updates that build a counter, set or map could have left `part`.
-pub(super) fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
+fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
     fn both<'a, T: serde::Deserialize<'a>>(part: &'a [u8], whole: &'a [u8]) -> Option<(T, T)> {
         serde_json::from_slice(part).ok().zip(serde_json::from_slice(whole).ok())
     }

@@ -25,10 +25,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::bucket::parse_bucket;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;

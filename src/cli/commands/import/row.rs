@@ -1,7 +1,6 @@
 //! A parsed row: a key and the versions to store under it.
 
 use super::error::{FileError, RowError};
-use super::mergeable::is_part_of;
 use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, FieldError};
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::protocol::index::MAX_PER_BUCKET;
@@ -102,16 +101,6 @@ impl Row {
             settings,
             boundary: None,
         }
-    }
-
-    /// Returns whether a key has a part of this row and nothing else, as after an interruption.
-    pub(crate) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
-        let are_own = siblings.iter().all(|sibling| self.has(sibling));
-        if self.updates.len() < 2 {
-            return are_own && siblings.len() != self.versions.len();
-        }
-        let stored = siblings.first().and_then(|sibling| sibling.value.as_ref());
-        !are_own && stored.zip(self.values().next()).is_some_and(|(part, whole)| is_part_of(&part.bytes, &whole.bytes))
     }
 
     pub(super) fn has(&self, sibling: &SiblingView) -> bool {

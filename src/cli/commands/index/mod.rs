@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use comfy_table::Cell;
 
-use super::bucket::parse_bucket;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Failure, OutputStyle, json, note, print, size, state_cell, table};
 use crate::client::Client;
 use crate::kv::index::unknown_index_error;

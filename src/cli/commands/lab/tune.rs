@@ -14,9 +14,9 @@ use super::question::{self, Question};
 use super::requirements::RequirementArgs;
 use super::spec_args::CommonArgs;
 use super::workload_args::WorkloadArgs;
-use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::lab::spec::Share;
 use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Failure, note, print};
 use crate::protocol::quorum::Level;
 

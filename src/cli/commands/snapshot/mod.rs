@@ -183,8 +183,9 @@ async fn prune_snapshots(client: &Client, keep: usize, made: Option<&str>) -> Re
 /// Returns the snapshots older than the newest `keep` complete ones, ignoring those of backups. The input must be sorted oldest first.
 fn outdated(listing: &[SnapshotView], keep: usize) -> Vec<&str> {
     #[cfg(feature = "backup")]
-    let listing =
-        Vec::from_iter(listing.iter().filter(|snapshot| !super::backup::is_temporary_snapshot(&snapshot.name)));
+    let listing = Vec::from_iter(
+        listing.iter().filter(|snapshot| crate::cli::backup::SnapshotName::parse(&snapshot.name).is_none()),
+    );
     let complete = listing.iter().enumerate().rev().filter(|(_, snapshot)| snapshot.complete);
     let first = complete.map(|(at, _)| at).nth(keep.saturating_sub(1)).unwrap_or(0);
     listing[..first].iter().map(|snapshot| snapshot.name.as_str()).collect()
