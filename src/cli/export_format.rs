@@ -112,7 +112,7 @@ impl ExportedSettings {
         let usual = Config::default().node;
         let is_large = bucket.max_value > usual.max_value as u64 || bucket.max_object > usual.max_object as u64;
         Self {
-            mode: Some(bucket.mode.clone()).filter(|_| bucket.kind() != Some(BucketKind::Siblings)),
+            mode: (bucket.kind() != Some(BucketKind::Siblings)).then(|| bucket.mode.clone()),
             group_by: details.group_by.clone(),
             max_value: is_large.then_some(bucket.max_value),
             max_object: is_large.then_some(bucket.max_object),

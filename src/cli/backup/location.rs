@@ -20,7 +20,11 @@ impl FromStr for Location {
 
     fn from_str(text: &str) -> Result<Self, BackupError> {
         const EXPECTED: BackupError = BackupError::Url("expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH");
-        let url = Url::parse(text).ok().filter(|_| text.contains("://")).ok_or(EXPECTED)?;
+        if !text.contains("://") {
+            return Err(EXPECTED);
+        }
+
+        let url = Url::parse(text).map_err(|_| EXPECTED)?;
         let has_extras = !url.username().is_empty() || url.password().is_some() || url.port().is_some();
         if has_extras || url.query().is_some() || url.fragment().is_some() {
             return Err(BackupError::Url(

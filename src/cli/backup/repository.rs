@@ -157,8 +157,10 @@ impl Repository {
     /// Returns the names and sizes of the objects directly in a directory.
     async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, BackupError> {
         let listed = self.store.list(Some(&directory.into())).try_filter_map(|object| async move {
-            let name = object.location.filename().filter(|_| object.location.parts().count() == 2);
-            Ok(name.map(|name| (name.to_owned(), object.size)))
+            if object.location.parts().count() != 2 {
+                return Ok(None);
+            }
+            Ok(object.location.filename().map(|name| (name.to_owned(), object.size)))
         });
         listed.try_collect().await.map_err(|error| self.error(&error))
     }
@@ -319,8 +321,10 @@ impl Repository {
             bytes.extend_from_slice(piece);
             if bytes.len() as u64 > MAX_MANIFEST_BYTES { Err(invalid(ManifestError::TooLarge)) } else { Ok(()) }
         };
-        let exists = read_object(self, path, append).await?;
-        exists.then(|| Manifest::decode(&bytes).map_err(invalid)).transpose()
+        if !read_object(self, path, append).await? {
+            return Ok(None);
+        }
+        Manifest::decode(&bytes).map(Some).map_err(invalid)
     }
 
     /// Returns the damage to a complete backup's manifest or its spare. Release 0.4.0 writes no spare.
@@ -388,9 +392,10 @@ impl Repository {
 }
 
 pub(super) fn complete(name: &str) -> Result<Record, BackupError> {
-    is_valid_name(name)
-        .then(|| Record::Complete { name: name.to_owned() })
-        .ok_or_else(|| BackupError::Name(name.into()))
+    if !is_valid_name(name) {
+        return Err(BackupError::Name(name.into()));
+    }
+    Ok(Record::Complete { name: name.to_owned() })
 }
 
 fn store_error(location: &Location, error: &StoreError) -> BackupError {

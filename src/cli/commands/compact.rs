@@ -62,9 +62,11 @@ async fn compact_node(client: &Client) -> Result<Compacted, Failure> {
     let idle = wait_for_worker(client, |worker| worker.state == "idle").await?;
     client.control_worker(WORKER, WorkerCommand::Run).await.map_err(|error| Failure::from_read_error(&error))?;
     let ended = wait_for_worker(client, |worker| worker.runs != idle.runs).await?;
-    match ended.error.filter(|_| ended.error_at != idle.error_at) {
-        Some(error) => Err(Failure::new(Exit::Failed, error, "fix the cause, then retry")),
-        None => Ok(Compacted { bytes_before, bytes_after: store_size(client).await? }),
+    match ended.error {
+        Some(error) if ended.error_at != idle.error_at => {
+            Err(Failure::new(Exit::Failed, error, "fix the cause, then retry"))
+        }
+        _ => Ok(Compacted { bytes_before, bytes_after: store_size(client).await? }),
     }
 }
 

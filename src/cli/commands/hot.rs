@@ -101,9 +101,9 @@ fn key_text(entry: &HotEntry, is_wide: bool) -> String {
         (None, Some(encoded)) => format!("(base64) {encoded}"),
         (None, None) => "(needs the read right)".to_owned(),
     };
-    match text.char_indices().nth(MAX_KEY_CHARS).filter(|_| !is_wide) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
+    match text.char_indices().nth(MAX_KEY_CHARS) {
+        Some((end, _)) if !is_wide => format!("{}…", &text[..end]),
+        _ => text,
     }
 }
 

@@ -136,11 +136,16 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         }
     }
     if gaps.count() == 0 {
-        if let Some(ListCursor(next)) = options.cursor.filter(|_| args.cursor.is_some()) {
+        if args.cursor.is_some()
+            && let Some(ListCursor(next)) = options.cursor
+        {
             // A script reads this line, so it must not wrap.
             eprintln!("next page: --cursor={}", escape::field(&next));
         }
-        if let Some(hint) = args.query.hint_at_strings().filter(|_| count == 0 && is_first_page) {
+        if count == 0
+            && is_first_page
+            && let Some(hint) = args.query.hint_at_strings()
+        {
             note(&format!("note: {hint}"));
         }
         // An incomplete count is not printed, because it would look like a complete one.

@@ -124,7 +124,9 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     let options = ReadOptions { explain: args.explain, ..levels.read_options(args.connection.timeout) };
     let CacheRead { answer, status, .. } =
         client.read(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
-    if let Some(status) = status.filter(|_| args.explain || args.connection.output == Some(Format::Wide)) {
+    if let Some(status) = status
+        && (args.explain || args.connection.output == Some(Format::Wide))
+    {
         note(&format!("cache: {:?}, age {}s", status.outcome, status.age.as_secs()).to_lowercase());
     }
     if let Some(explain) = &answer.explain {

@@ -167,10 +167,14 @@ pub(super) fn token(args: TokenArgs) -> Result<(), Failure> {
 
 fn expiry_after(lifetime: Duration) -> Result<Expiry, Failure> {
     let end = Env::real().clock.wall() + lifetime;
-    Expiry::from_unix_seconds(end.0.div_ceil(1000)).filter(|_| lifetime.as_secs() > 0).ok_or_else(|| {
-        let text = "--expires-in must be at least 1s, and end by the year 9999";
-        Failure::new(Exit::Usage, text, "leave it out for a token that never expires")
-    })
+    if lifetime.as_secs() > 0
+        && let Some(expiry) = Expiry::from_unix_seconds(end.0.div_ceil(1000))
+    {
+        return Ok(expiry);
+    }
+
+    let text = "--expires-in must be at least 1s, and end by the year 9999";
+    Err(Failure::new(Exit::Usage, text, "leave it out for a token that never expires"))
 }
 
 fn create(

@@ -127,7 +127,7 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
         if !print_if_open(text.as_bytes())? {
             break;
         }
-        if let Some(path) = args.cursor_file.as_deref().filter(|_| is_whole) {
+        if is_whole && let Some(path) = &args.cursor_file {
             save_cursor(path, &page.cursor)?;
         }
         left = if args.once && !page.more { 0 } else { left.saturating_sub(page.changes.len()) };
@@ -164,7 +164,9 @@ fn line(change: &Change, output: Option<Format>) -> String {
     }
     let text = |bytes: &[u8]| escape::field(&escaped(bytes)).into_owned();
     let mut fields = vec![if change.deleted { "delete" } else { "put" }.to_owned(), text(change.key.as_bytes())];
-    fields.extend(change.etag.filter(|_| output == Some(Format::Wide)).map(|etag| etag.to_string()));
+    if output == Some(Format::Wide) {
+        fields.extend(change.etag.map(|etag| etag.to_string()));
+    }
     fields.extend(change.values.iter().flatten().filter_map(|sibling| Some(text(&sibling.value.as_ref()?.bytes))));
     fields.join("\t") + "\n"
 }

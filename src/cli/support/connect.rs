@@ -125,8 +125,8 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
     let mut clients = Vec::new();
     for member in &members {
         let reported = admin_addresses.get(&member.name).map(|address| credentials.discovered_url(given, address));
-        let url =
-            identified.get(&member.name).cloned().or(reported).or(conventional(member).filter(|_| follows_convention));
+        let guessed = if follows_convention { conventional(member) } else { None };
+        let url = identified.get(&member.name).cloned().or(reported).or(guessed);
         let client = client_of(args, url)?;
         cluster.iter().for_each(|cluster| client.expect_member(cluster, &member.name));
         clients.push((member.name.clone(), client));

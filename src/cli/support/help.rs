@@ -40,9 +40,11 @@ fn reflow(text: &str, width: usize) -> String {
         }
     }
     let narrow = lines.iter().any(|line| split_example(line).is_some() && line.chars().count() > width);
-    let set = |line: &String| match split_example(line).filter(|_| narrow) {
-        Some((command, remark)) => format!("{command}\n{}", wrap(&format!("{INDENT}{remark}"), width).join("\n")),
-        None => line.clone(),
+    let set = |line: &String| match split_example(line) {
+        Some((command, remark)) if narrow => {
+            format!("{command}\n{}", wrap(&format!("{INDENT}{remark}"), width).join("\n"))
+        }
+        _ => line.clone(),
     };
     lines.iter().map(set).collect::<Vec<_>>().join("\n")
 }
@@ -50,7 +52,11 @@ fn reflow(text: &str, width: usize) -> String {
 /// Splits an example line into command and remark. Returns `None` if it has no remark.
 pub(crate) fn split_example(line: &str) -> Option<(&str, &str)> {
     let indent = line.len() - line.trim_start().len();
-    let command = line[indent..].find("  ").filter(|_| indent > 0)?;
+    if indent == 0 {
+        return None;
+    }
+
+    let command = line[indent..].find("  ")?;
     let (command, remark) = line.split_at(indent + command);
     Some((command, remark.trim_start()))
 }

@@ -44,7 +44,7 @@ impl OutputStyle {
         let env_var = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let forced = env_var("CLICOLOR_FORCE").is_some_and(|value| value != "0");
         let width = env_var("COLUMNS").and_then(|columns| columns.parse().ok());
-        let width = width.or_else(|| measure.width().map(usize::from).filter(|_| terminal));
+        let width = width.or_else(|| if terminal { measure.width().map(usize::from) } else { None });
         Self {
             colour: (terminal || forced) && env_var("NO_COLOR").is_none(),
             width: width.map(|width| width.max(MIN_WIDTH)),

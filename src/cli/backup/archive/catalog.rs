@@ -274,7 +274,11 @@ impl Catalog {
         }
         // If the next segment lacks its parent, that may have been a better point.
         let next = best.chain.segments.keys().filter(|segment| segment.ends > time).min_by_key(|segment| segment.ends);
-        next.filter(|_| time > best.ends).map(|next| best.chain.parent_of(next)).transpose()?;
+        if time > best.ends
+            && let Some(next) = next
+        {
+            best.chain.parent_of(next)?;
+        }
         Ok(best)
     }
 

@@ -76,7 +76,7 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     let contents = Arc::new(contents);
 
     // A bucket without settings is unknown here if all its records are in the skipped parts.
-    let unknown = manifest.check_default_majority(&args.without).err().filter(|_| only.is_none());
+    let unknown = if only.is_none() { manifest.check_default_majority(&args.without).err() } else { None };
     if let Some(cause) = &unknown {
         warn("warning:", &format!("whole buckets may be missing: {cause}"));
     }
@@ -100,8 +100,12 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     let load = async |target: &Target<'_>, view: &BucketView| load(&args, &manifest, &contents, target, view).await;
     Box::pin(restore_all(&args, &targets, failed, None, load)).await?;
     warn_of_absent(&manifest);
-    let mut causes = lacking.into_iter().map(|(_, cause)| cause).chain(unknown.filter(|_| !args.accept_data_loss));
-    causes.next().map_or(Ok(()), |cause| Err(cause.into()))
+
+    // With --accept-data-loss, no bucket is lacking.
+    match lacking.into_iter().map(|(_, cause)| cause).next().or(unknown) {
+        Some(cause) if !args.accept_data_loss => Err(cause.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the buckets that have settings or indexes.

@@ -209,7 +209,7 @@ impl<'a> Exchange<'a> {
     async fn execute(&mut self, plan: &BenchWorkload, op: Op, key: u64) -> BenchOutcome {
         let Some(contexts) = &plan.contexts else { return self.request(plan, op, key, None).await };
         let contexts = || contexts.lock();
-        let known = contexts().get(&key).filter(|_| op == Op::Put).cloned();
+        let known = if op == Op::Put { contexts().get(&key).cloned() } else { None };
         let outcome = self.request(plan, op, key, known).await;
         // A write that leaves siblings returns no context. Read one, so that the next write resolves them.
         if op == Op::Put && self.context.is_none() && !self.is_disconnected {

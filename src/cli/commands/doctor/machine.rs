@@ -124,8 +124,10 @@ fn servers() -> Vec<(u32, String)> {
         let pid = process.file_name()?.to_str()?.parse().ok()?;
         let line = std::fs::read(process.join("cmdline")).ok()?;
         let mut words = line.split(|byte| *byte == 0);
-        let ours = words.next()?.ends_with(b"quorate") && words.next()? == b"server";
-        ours.then(|| std::fs::read_to_string(process.join("limits")).ok()).flatten().map(|limits| (pid, limits))
+        if !words.next()?.ends_with(b"quorate") || words.next()? != b"server" {
+            return None;
+        }
+        Some((pid, std::fs::read_to_string(process.join("limits")).ok()?))
     };
     let mut found: Vec<_> = processes.flatten().filter_map(|process| server(process.path())).collect();
     found.sort();

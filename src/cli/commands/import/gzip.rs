@@ -29,8 +29,13 @@ impl<R: Read> Members<R> {
             if length > 0 || buffer.is_empty() {
                 return Ok(length);
             }
+
             let has_more = skip_zeros(member.get_mut())?;
-            self.member = self.member.take().filter(|_| has_more).map(|member| GzDecoder::new(member.into_inner()));
+            if let Some(ended) = self.member.take()
+                && has_more
+            {
+                self.member = Some(GzDecoder::new(ended.into_inner()));
+            }
         }
         Ok(0)
     }

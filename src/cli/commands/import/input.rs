@@ -59,7 +59,10 @@ impl Input {
             return Err(FileError::Unsupported(kind));
         }
         let has_bom = Encoding::for_bom(&start).is_some();
-        let encoding = args.encoding.filter(|_| !has_bom).unwrap_or_else(|| detect_encoding(&start));
+        let encoding = match args.encoding {
+            Some(given) if !has_bom => given,
+            _ => detect_encoding(&start),
+        };
         let text = Self::new(Box::new(Transcoder::new(reader, encoding)), max_row);
         Ok(Self { encoding, is_unverified: is_gzip && offset.is_none(), ..text })
     }

@@ -180,8 +180,10 @@ fn number<'a>(column: &str, cell: &'a str) -> Result<&'a RawValue, RowError> {
         return Err(RowError::MayBeNull { column: excerpt(column), cell: excerpt(cell) });
     }
 
-    let number = serde_json::from_str(cell).ok().filter(|_| cell.parse().is_ok_and(f64::is_finite));
-    number.ok_or_else(|| RowError::NotNumber { column: excerpt(column), cell: excerpt(cell) })
+    match serde_json::from_str(cell) {
+        Ok(number) if cell.parse().is_ok_and(f64::is_finite) => Ok(number),
+        _ => Err(RowError::NotNumber { column: excerpt(column), cell: excerpt(cell) }),
+    }
 }
 
 /// Trims the names and drops unnamed columns at the end, which spreadsheets often add.

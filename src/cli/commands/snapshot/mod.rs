@@ -142,7 +142,7 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     let started = client.begin_snapshot(&SnapshotRequest { name: args.name }).await;
     let started = started.map_err(|error| Failure::from_write_error(&error))?;
     let ended = watch(&client, &started.id).await?;
-    let Some(made) = ended.snapshot.filter(|_| ended.state == "done") else {
+    let ("done", Some(made)) = (ended.state.as_str(), ended.snapshot) else {
         // Prune even after a failure: excess snapshots may be what filled the disk.
         if let Some(keep) = args.keep
             && let Err(failure) = prune_snapshots(&client, keep as usize, None).await
@@ -244,7 +244,11 @@ fn render(listing: &SnapshotsView, wide: bool, paint: OutputStyle) -> String {
             Cell::new(size(snapshot.bytes)),
             Cell::new(size(snapshot.new_bytes)),
         ]);
-        for member in snapshot.members.iter().filter(|_| wide) {
+        if !wide {
+            continue;
+        }
+
+        for member in &snapshot.members {
             rows.push(vec![
                 Cell::new(format!("  {}", member.name)),
                 Cell::new(""),

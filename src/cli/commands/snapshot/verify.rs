@@ -123,11 +123,11 @@ mod with_rocksdb {
 
         fn text(&self) -> String {
             let Self { path, snapshot, member, files, .. } = self;
-            let summary = match snapshot.as_ref().zip(member.as_ref()).filter(|_| self.intact) {
-                Some((snapshot, member)) => {
+            let summary = match (snapshot, member) {
+                (Some(snapshot), Some(member)) if self.intact => {
                     format!("{path}: ok (snapshot {snapshot}, member {member}, {files} files, {})", size(self.bytes))
                 }
-                None => format!("{path}: FAILED"),
+                _ => format!("{path}: FAILED"),
             };
             let lines = [summary].into_iter().chain(self.problems.iter().map(|problem| format!("  {problem}")));
             lines.map(|line| line.replace(char::is_control, " ") + "\n").collect()

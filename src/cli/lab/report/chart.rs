@@ -126,7 +126,11 @@ impl Chart {
     }
 
     fn right_margin(&self) -> i32 {
-        let labels = self.series.iter().filter_map(|series| series.label.as_ref()).filter(|_| self.has_lines);
+        if !self.has_lines {
+            return MARGIN;
+        }
+
+        let labels = self.series.iter().filter_map(|series| series.label.as_ref());
         labels.map(|label| LEADER_WIDTH + CHARACTER_WIDTH * label.chars().count() as i32).fold(MARGIN, i32::max)
     }
 
