@@ -196,14 +196,13 @@ impl Repository {
         what: &str,
         is_shown: impl AsyncFn() -> Result<bool, BackupError>,
     ) -> Result<(), BackupError> {
-        let clock = Env::real().clock;
-        let began = clock.now();
+        let env = Env::real();
+        let deadline = env.deadline_in(self.retry_for);
         while !is_shown().await? {
-            if clock.now().since(began) > self.retry_for {
+            if !deadline.pause(LISTING_POLL_INTERVAL).await {
                 let cause = format!("its listing does not show {what}");
                 return Err(BackupError::Store { location: self.location.to_string(), cause });
             }
-            clock.sleep(LISTING_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -418,9 +417,9 @@ pub(super) async fn read_object(
 ) -> Result<bool, BackupError> {
     let Some(mut found) = repository.get(object).await? else { return Ok(false) };
     let size = found.meta.size;
-    let clock = Env::real().clock;
+    let env = Env::real();
     let mut offset = 0;
-    let mut failing_since = None;
+    let mut deadline = None;
     loop {
         let mut pieces = found.into_stream();
         let error = loop {
@@ -428,17 +427,19 @@ pub(super) async fn read_object(
                 Ok(Some(piece)) => {
                     consume(&piece)?;
                     offset += piece.len() as u64;
-                    failing_since = None;
+                    deadline = None;
                 }
                 Err(error) if offset < size => break error,
                 Ok(None) | Err(_) => return Ok(true),
             }
         };
+
         let is_remote = matches!(repository.location, Location::S3 { .. });
-        if !is_remote || clock.now().since(*failing_since.get_or_insert(clock.now())) > repository.retry_for {
+        if !is_remote || deadline.get_or_insert(env.deadline_in(repository.retry_for)).has_passed() {
             return Err(repository.error(&error));
         }
-        clock.sleep(RESUME_DELAY).await;
+
+        env.clock.sleep(RESUME_DELAY).await;
         let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };
         found = repository.store.get_opts(object, rest).await.map_err(|error| repository.error(&error))?;
     }

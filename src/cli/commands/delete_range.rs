@@ -14,6 +14,7 @@ use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, pri
 use crate::client::Client;
 use crate::kv::range_delete::{RangeDelete, listing_levels};
 use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
+use crate::platform::env::Pages;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
@@ -33,23 +34,20 @@ pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
     let deletion = Deletion::new(args).await?;
     let bucket = &deletion.bucket;
     let is_json = args.connection.output == Some(Format::Json);
+
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
     let range = ListRange { repairs_deletes: !args.dry_run, ..deletion.range.clone() };
-    let mut cursor = None;
+    let mut pages = Pages::new(None, |cursor| deletion.list(&range, cursor), |page| page.cursor.clone().map(Some));
+    let failed = |failure| if args.dry_run { failure } else { with_deleted_count(0, failure) };
     let mut found = 0;
-    loop {
-        let page = deletion.list(&range, cursor).await;
-        let page = page.map_err(|failure| if args.dry_run { failure } else { with_deleted_count(0, failure) })?;
+    while let Some(page) = pages.next().await.map_err(failed)? {
         let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
         found += keys.len() as u64;
         if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.connection.output, false)?)? {
             return Ok(());
         }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            break;
-        }
     }
+
     let mut deleted = 0;
     if !args.dry_run && found > 0 {
         confirm(
@@ -58,6 +56,7 @@ pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
         )?;
         deleted = deletion.delete_all().await?;
     }
+
     match (is_json, args.dry_run) {
         (true, dry_run) => print(&json(&json!({ "matched": found, "deleted": deleted, "dry_run": dry_run }))?)?,
         (false, true) => note(&format!("{bucket}: {} would be deleted", key_count(found))),

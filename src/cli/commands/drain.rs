@@ -83,16 +83,17 @@ pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
 
 /// Polls the node until it is drained or the timeout expires, and returns its last state.
 async fn wait_until_drained(client: &Client, mut view: DrainView, timeout: Duration) -> Result<DrainView, Failure> {
-    let clock = Env::real().clock;
-    let until = clock.now() + timeout;
+    let env = Env::real();
+    let deadline = env.deadline_in(timeout);
     let mut reported = String::new();
-    while view.state != "drained" && clock.now() < until {
+    while view.state != "drained" && !deadline.has_passed() {
         let remaining = describe_remaining_work(&view);
         if remaining != reported {
             note(&format!("{}: {remaining}", view.node));
             reported = remaining;
         }
-        clock.sleep(POLL_INTERVAL).await;
+
+        env.clock.sleep(POLL_INTERVAL).await;
         view = client.drain_view().await.map_err(|error| Failure::from_read_error(&error))?;
     }
     Ok(view)

@@ -171,19 +171,20 @@ async fn wait(args: WaitArgs) -> Result<(), Failure> {
         connection: ConnectionArgs { endpoints, credentials, timeout: POLL_TIMEOUT, output },
     };
     let nodes = target_clients(&admin).await?;
-    let clock = Env::real().clock;
-    let give_up = clock.now() + timeout;
+    let env = Env::real();
+    let deadline = env.deadline_in(timeout);
     let target =
         if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let bar = ProgressBar::with_draw_target(None, target);
     if let Ok(style) = ProgressStyle::with_template("hints [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
         bar.set_style(style.progress_chars("=> "));
     }
+
     // Per node: the sync point and the dropped-hint counter at that time.
     let mut points: Vec<Option<(Wall, u64)>> = vec![None; nodes.len()];
     let mut max = 0;
     loop {
-        let left = give_up.since(clock.now()).min(POLL_TIMEOUT);
+        let left = deadline.left().min(POLL_TIMEOUT);
         let requests = nodes.iter().zip(&points).map(async |((name, client), point)| {
             // The first request must return immediately, or hints dropped during it would count toward the baseline.
             let left = if point.is_some() { left } else { Duration::ZERO };
@@ -196,20 +197,23 @@ async fn wait(args: WaitArgs) -> Result<(), Failure> {
         for (point, response) in points.iter_mut().zip(&responses) {
             *point = point.or(response.body.as_ref().map(|waited| (waited.until, waited.dropped)));
         }
+
         let keys = responses.iter().filter_map(|response| response.body.as_ref()).flat_map(|response| &response.left);
         let keys: u64 = keys.map(|left: &HintsLeft| left.keys).sum();
         max = max.max(keys);
         bar.set_length(max);
         bar.set_position(max - keys);
+
         let done = responses.iter().all(|response| response.body.as_ref().is_some_and(|waited| waited.done));
-        if !done && clock.now() < give_up {
+        if !done && !deadline.has_passed() {
             if responses.iter().any(|response| response.unreached.is_some()) {
                 // The unreachable node may be starting, so retry shortly.
-                clock.sleep(POLL_TIMEOUT / 4).await;
+                env.clock.sleep(POLL_TIMEOUT / 4).await;
             }
             bar.set_message(describe_pending(&responses));
             continue;
         }
+
         bar.finish_and_clear();
         if output == Some(Format::Json) {
             print(&json(&responses)?)?;

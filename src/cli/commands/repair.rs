@@ -14,11 +14,11 @@ use crate::cli::support::output::{
     Exit, Failure, OutputStyle, confirm, json, note, print, shorten_error, size, state_cell, table,
 };
 use crate::client::Client;
-use crate::kv::Error;
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{RepairRequest, RepairView};
+use crate::kv::{Error, ErrorCode};
 use crate::platform::env::join::join_all;
-use crate::platform::env::{Clock, Env};
+use crate::platform::env::{Deadline, Env};
 
 pub(super) const REPAIR: &str = "\
 Each pair of replicas is compared once, and differences are repaired. Keys written in the last few seconds are
@@ -77,31 +77,20 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
     {
         return Err(Failure::from_write_error(error));
     }
-    let clock = Env::real().clock;
+    let env = Env::real();
     let bar = progress_bar();
     let mut watched: Vec<TrackedRepair<'_>> = Vec::new();
     let mut reported = BTreeSet::new();
     for ((node, client), started_at) in clients.iter().zip(started) {
-        let began = clock.now();
-        watched.push(match started_at {
-            Ok(started) => TrackedRepair {
-                node: started.node,
-                client,
-                id: started.id,
-                last_response_at: began,
-                last: Ok(OperationView::default()),
-            },
-            Err(error) => TrackedRepair {
-                node: node.clone(),
-                client,
-                id: String::new(),
-                last_response_at: began,
-                last: Err(error),
-            },
-        });
+        let (node, id, last) = match started_at {
+            Ok(started) => (started.node, started.id, Ok(OperationView::default())),
+            Err(error) => (node.clone(), String::new(), Err(error)),
+        };
+        watched.push(TrackedRepair { node, client, id, deadline: env.deadline_in(UNREACHABLE_TIMEOUT), last });
     }
+
     loop {
-        join_all(watched.iter_mut().map(|one| one.poll(&*clock))).await;
+        join_all(watched.iter_mut().map(|one| one.poll(&env))).await;
         let operations = || watched.iter().filter_map(|one| one.last.as_ref().ok());
         bar.set_length(operations().map(|operation| operation.total).sum());
         bar.set_position(operations().map(|operation| operation.done).sum());
@@ -118,7 +107,7 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
         if watched.iter().all(TrackedRepair::is_finished) {
             break;
         }
-        clock.sleep(POLL_INTERVAL).await;
+        env.clock.sleep(POLL_INTERVAL).await;
     }
     bar.finish_and_clear();
     let responses: Vec<NodeResponse<OperationView>> = watched.into_iter().map(TrackedRepair::into_response).collect();
@@ -158,11 +147,12 @@ struct TrackedRepair<'a> {
     node: String,
     client: &'a Client,
     id: String,
-    last_response_at: crate::protocol::types::Mono,
+    /// The time by which the node must respond again.
+    deadline: Deadline<'a>,
     last: Result<OperationView, Error>,
 }
 
-impl TrackedRepair<'_> {
+impl<'a> TrackedRepair<'a> {
     fn is_finished(&self) -> bool {
         self.last.as_ref().map_or(true, |operation| !matches!(operation.state.as_str(), "" | "running"))
     }
@@ -173,14 +163,16 @@ impl TrackedRepair<'_> {
         operation.error.as_deref().map(|reason| (self.node.as_str(), reason))
     }
 
-    async fn poll(&mut self, clock: &dyn Clock) {
+    async fn poll(&mut self, env: &'a Env) {
         if self.is_finished() {
             return;
         }
         match self.client.operation(&self.id).await {
-            Ok(operation) => (self.last, self.last_response_at) = (Ok(operation), clock.now()),
-            Err(error) if error.code == crate::kv::ErrorCode::NotKnown => self.last = Err(error),
-            Err(error) if clock.now().since(self.last_response_at) >= UNREACHABLE_TIMEOUT => self.last = Err(error),
+            Ok(operation) => {
+                self.last = Ok(operation);
+                self.deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
+            }
+            Err(error) if error.code == ErrorCode::NotKnown || self.deadline.has_passed() => self.last = Err(error),
             Err(_) => {}
         }
     }

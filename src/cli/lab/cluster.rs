@@ -67,12 +67,11 @@ impl<'a, P: Platform> LabCluster<'a, P> {
 
     /// Waits until no node has a problem.
     async fn wait_until_none(&self, problem_of: impl Fn(&Node) -> Option<String>) -> Result<(), LabError> {
-        let deadline = self.env.clock.now() + START_TIMEOUT;
+        let deadline = self.env.deadline_in(START_TIMEOUT);
         while let Some(problem) = self.nodes.iter().find_map(|node| problem_of(node.borrow().as_ref()?)) {
-            if self.env.clock.now() > deadline {
+            if !deadline.pause(POLL_INTERVAL).await {
                 return Err(LabError::Unhealthy(problem));
             }
-            self.env.clock.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -137,13 +136,10 @@ impl<'a, P: Platform> LabCluster<'a, P> {
             sleep_until(&self.env, start + period.start).await;
             self.crash(node).await;
             sleep_until(&self.env, start + period.end).await;
+
             // Requests in flight keep the crashed node's data directory locked until they time out.
-            while let Err(error) = self.start_node(node).await {
-                if self.env.clock.now() > start + period.end + START_TIMEOUT {
-                    return Err(error);
-                }
-                self.env.clock.sleep(POLL_INTERVAL).await;
-            }
+            let deadline = self.env.deadline(start + period.end + START_TIMEOUT);
+            deadline.retry(|| self.start_node(node), |_, _| Some(POLL_INTERVAL)).await?;
         }
         Ok(())
     }

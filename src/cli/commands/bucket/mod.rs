@@ -27,8 +27,8 @@ use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::holds;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
-use crate::platform::env::Env;
-use crate::protocol::types::{Bucket, Mono, parse};
+use crate::platform::env::{Deadline, Env};
+use crate::protocol::types::{Bucket, parse};
 pub(super) use args::{BUCKET, BucketArgs};
 use args::{BucketCommand, ListArgs, PurgeOrDeleteArgs, SetArgs, ShowArgs};
 use render::{exclusion_note, render_bucket, render_bucket_table};
@@ -179,17 +179,19 @@ async fn set_until_done(
     args: &SetArgs,
     mut seen: BucketDetails,
 ) -> Result<BucketDetails, Failure> {
-    let clock = Env::real().clock;
-    let until = clock.now() + args.wait;
+    let env = Env::real();
+    let deadline = env.deadline_in(args.wait);
     let mut weakest = Outcome::Applied;
     loop {
         let guard = Precondition { matches: seen.view.etag.clone(), absent: seen.view.etag.is_none() };
         let document = apply_settings(&seen, &args.settings)?;
-        let set = retry_while_layout_busy(until, async |left| client.put_bucket(bucket, &document, &guard, left).await);
+        let set =
+            retry_while_layout_busy(deadline, async |left| client.put_bucket(bucket, &document, &guard, left).await);
         let error = match set.await {
             Ok(after) => return Ok(after),
             Err(error) => error,
         };
+
         // Another client may have made the same change.
         if error.code == ErrorCode::PreconditionFailed
             && let Ok(current) = client.bucket_details(bucket, args.connection.timeout).await
@@ -199,12 +201,13 @@ async fn set_until_done(
         {
             return Ok(current);
         }
-        if error.outcome != Outcome::Unknown || until.since(clock.now()) < 2 * RETRY_INTERVAL {
+        if error.outcome != Outcome::Unknown || deadline.left() < 2 * RETRY_INTERVAL {
             // An earlier attempt may still take effect.
             return Err(change_failure(&Error { outcome: weakest.max(error.outcome), ..error }));
         }
+
         weakest = Outcome::Unknown;
-        clock.sleep(RETRY_INTERVAL).await;
+        env.clock.sleep(RETRY_INTERVAL).await;
         // Re-read the bucket, because the failed attempt may have been applied.
         seen = client.bucket_details(bucket, args.connection.timeout).await.map_err(|_| change_failure(&error))?;
     }
@@ -212,21 +215,15 @@ async fn set_until_done(
 
 /// Retries a request until the deadline for as long as another layout change causes it to be rejected.
 async fn retry_while_layout_busy<T>(
-    until: Mono,
+    deadline: Deadline<'_>,
     operation: impl AsyncFn(Duration) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let clock = Env::real().clock;
-    loop {
-        let error = match operation(until.since(clock.now())).await {
-            Ok(view) => return Ok(view),
-            Err(error) => error,
-        };
-        let waits = matches!(error.code, ErrorCode::LayoutRefused | ErrorCode::LayoutConflict);
-        if !waits || error.outcome != Outcome::NotApplied || until.since(clock.now()) < 2 * RETRY_INTERVAL {
-            return Err(error);
-        }
-        clock.sleep(RETRY_INTERVAL).await;
-    }
+    let delay_after = |error: &Error, _| {
+        let is_busy = matches!(error.code, ErrorCode::LayoutRefused | ErrorCode::LayoutConflict);
+        let may_retry = is_busy && error.outcome == Outcome::NotApplied && deadline.left() >= 2 * RETRY_INTERVAL;
+        may_retry.then_some(RETRY_INTERVAL)
+    };
+    deadline.retry(|| operation(deadline.left()), delay_after).await
 }
 
 /// Awaits a bucket change while printing the nodes that it is waiting for.
@@ -258,19 +255,21 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
     let client = client(&args.connection, |_| {})?;
     let what = if purge { "all data in" } else { "the settings and all data of" };
     confirm(&format!("{what} bucket {bucket} will be permanently deleted on every node. Continue?"), args.yes)?;
+
+    let env = Env::real();
     let options = PurgeOptions::default().delete_settings(!purge).ignore_unreachable(args.ignore_unreachable);
-    let ended = retry_while_layout_busy(Env::real().clock.now() + args.wait, async |left| {
+    let ended = retry_while_layout_busy(env.deadline_in(args.wait), async |left| {
         client.purge_bucket_with(&bucket, options, &Precondition::default(), left).await
     });
     let mut after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
+
     // Members that have the change are listed too, until it is complete.
-    let clock = Env::real().clock;
-    let until = clock.now() + COMPLETION_WAIT;
-    while !after.waits_for.is_empty() && clock.now() < until {
-        clock.sleep(COMPLETION_WAIT / 20).await;
+    let deadline = env.deadline_in(COMPLETION_WAIT);
+    while !after.waits_for.is_empty() && deadline.pause(COMPLETION_WAIT / 20).await {
         let Ok(current) = client.bucket(&bucket, RETRY_INTERVAL).await else { break };
         after.waits_for.retain(|member| current.waits_for.contains(member));
     }
+
     report_change(&after, if purge { "emptied" } else { "deleted" });
     if !after.waits_for.is_empty() {
         warn("warning:", "writes through a member that has missed this will become stranded keys");

@@ -12,6 +12,7 @@ use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, confirm, note, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
+use crate::platform::env::Pages;
 use crate::protocol::types::Bucket;
 
 pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
@@ -42,11 +43,12 @@ async fn export(client: &Client, bucket: &Bucket, timeout: Duration, writer: &mu
         next: "check `quorate status`, then export again".into(),
         ..Failure::from_read_error(&error)
     };
+
     let mut silent = BTreeSet::new();
-    let mut cursor = None;
     let mut count = 0;
-    loop {
-        let page = client.stranded_keys(bucket, cursor, timeout).await.map_err(failed)?;
+    let fetch = |cursor| client.stranded_keys(bucket, cursor, timeout);
+    let mut pages = Pages::new(None, fetch, |page| page.cursor.clone().map(Some));
+    while let Some(page) = pages.next().await.map_err(failed)? {
         count += page.keys.len();
         for member in page.gaps.into_iter().flat_map(|gap| gap.replicas) {
             if silent.insert(member.node.clone()) {
@@ -61,12 +63,10 @@ async fn export(client: &Client, bucket: &Bucket, timeout: Duration, writer: &mu
         if !writer.flush()? {
             return Ok(());
         }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            if writer.finish()? {
-                note(&format!("{bucket}: {count} exported"));
-            }
-            return Ok(());
-        }
     }
+
+    if writer.finish()? {
+        note(&format!("{bucket}: {count} exported"));
+    }
+    Ok(())
 }

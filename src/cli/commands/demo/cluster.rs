@@ -133,6 +133,7 @@ impl DemoCluster {
     pub(super) async fn wait_ready(&mut self, node: usize, http: &reqwest::Client) -> Result<Duration, Failure> {
         const READY_TIMEOUT: Duration = Duration::from_secs(20);
         let began = self.env.clock.now();
+        let deadline = self.env.deadline(began + READY_TIMEOUT);
         let url = format!("{}/readyz", self.admin_url(node));
         loop {
             if http.get(&url).send().await.is_ok_and(|answer| answer.status().is_success()) {
@@ -142,10 +143,9 @@ impl DemoCluster {
             if let Some(Ok(Some(status))) = self.members[node].process.as_mut().map(Child::try_wait) {
                 return Err(Failure::new(Exit::Failed, format!("{name} exited unexpectedly: {status}"), ""));
             }
-            if self.env.clock.now().since(began) > READY_TIMEOUT {
+            if !deadline.pause(Duration::from_millis(10)).await {
                 return Err(Failure::new(Exit::Failed, format!("{name} was not ready within {READY_TIMEOUT:?}"), ""));
             }
-            self.env.clock.sleep(Duration::from_millis(10)).await;
         }
     }
 

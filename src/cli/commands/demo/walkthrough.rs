@@ -329,13 +329,12 @@ impl<'a> Walkthrough<'a> {
         ))?;
         let started = self.admin(Method::POST, "repairs", Some(r#"{"dry_run":true}"#)).await?;
         let path = format!("operations/{}", text(&started["id"]));
-        let began = self.env.clock.now();
+        let deadline = self.env.deadline_in(WAIT_TIMEOUT);
         let ended = loop {
             let now = self.admin(Method::GET, &path, None).await?;
-            if now["state"] != "running" || self.env.clock.now().since(began) > WAIT_TIMEOUT {
+            if now["state"] != "running" || !deadline.pause(POLL_INTERVAL).await {
                 break now;
             }
-            self.env.clock.sleep(POLL_INTERVAL).await;
         };
         let count = |name: &str| ended["repair"][name].as_u64().unwrap_or_default();
         let compared = count("compared");
@@ -470,14 +469,14 @@ impl<'a> Walkthrough<'a> {
 
     /// Polls alpha and beta until both report a status that satisfies the predicate.
     async fn wait_for_status(&self, what: &str, condition: impl Fn(&Status) -> bool) -> Result<Status, Failure> {
-        let began = self.env.clock.now();
+        let deadline = self.env.deadline_in(WAIT_TIMEOUT);
         loop {
             let alpha = self.status(0).await?;
             let beta = self.status(1).await?;
             if condition(&alpha) && condition(&beta) {
                 return Ok(alpha);
             }
-            if self.env.clock.now().since(began) > WAIT_TIMEOUT {
+            if !deadline.pause(POLL_INTERVAL).await {
                 let shown = render(&alpha, false, self.paint);
                 return Err(Failure::new(
                     Exit::Failed,
@@ -485,7 +484,6 @@ impl<'a> Walkthrough<'a> {
                     "",
                 ));
             }
-            self.env.clock.sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -10,6 +10,7 @@ use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
+use crate::platform::env::Pages;
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
@@ -117,21 +118,18 @@ pub(crate) async fn has_keys(
     prefix: &str,
     timeout: Duration,
 ) -> Result<bool, Failure> {
-    let mut options =
+    let options =
         ListOptions { prefix: prefix.to_owned().into(), limit: 1, r: Level::Quorum, timeout, ..ListOptions::default() };
-    loop {
-        let page =
-            client.list(bucket.clone(), options.clone()).await.map_err(|error| Failure::from_read_error(&error))?;
-        if page.keys.is_empty() && !page.gaps.is_empty() {
-            return Err(Failure::new(
-                Exit::Failed,
-                format!("cannot check that {bucket} is empty"),
-                "retry when more nodes are up",
-            ));
+    let fetch = |cursor| client.list(bucket.clone(), ListOptions { cursor, ..options.clone() });
+    let mut pages = Pages::new(None, fetch, |page| page.cursor.clone().map(Some));
+    while let Some(page) = pages.next().await.map_err(|error| Failure::from_read_error(&error))? {
+        if !page.keys.is_empty() {
+            return Ok(true);
         }
-        if !page.keys.is_empty() || page.cursor.is_none() {
-            return Ok(!page.keys.is_empty());
+        if !page.gaps.is_empty() {
+            let text = format!("cannot check that {bucket} is empty");
+            return Err(Failure::new(Exit::Failed, text, "retry when more nodes are up"));
         }
-        options.cursor = page.cursor;
     }
+    Ok(false)
 }

@@ -175,7 +175,7 @@ impl Runner<'_> {
 
     /// Waits until the live members finish a bucket's layout change, which enlarges quorums and blocks other changes.
     async fn wait_for_layout(&self, client: &Client, bucket: &Bucket) -> Result<(), Failure> {
-        let deadline = self.env.clock.now() + LAYOUT_TIMEOUT;
+        let deadline = self.env.deadline_in(LAYOUT_TIMEOUT);
         loop {
             let view = client.bucket(bucket, scratch_bucket::TIMEOUT).await;
             let waits_for = view.map_err(|error| Failure::from_read_error(&error))?.waits_for;
@@ -183,11 +183,10 @@ impl Runner<'_> {
             if self.stop.is_cancelled() || waits_for.iter().all(|name| down_nodes(&owners).any(|down| down == name)) {
                 return Ok(());
             }
-            if self.env.clock.now() > deadline {
+            if !deadline.pause(POLL_INTERVAL).await {
                 let text = format!("the layout change for bucket {bucket} still waits for {}", waits_for.join(", "));
                 return Err(Failure::new(Exit::Failed, text, "check `quorate status`"));
             }
-            self.env.clock.sleep(POLL_INTERVAL).await;
         }
     }
 

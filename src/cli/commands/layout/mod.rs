@@ -192,13 +192,14 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
         bar.set_style(style.progress_chars("=> "));
     }
     bar.set_prefix(started.version.to_string());
-    let clock = Env::real().clock;
-    let mut last_response_at = clock.now();
+
+    let env = Env::real();
+    let mut deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
     let mut reported = String::new();
     loop {
         match client.operation(&started.id).await {
             Ok(operation) => {
-                last_response_at = clock.now();
+                deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
                 bar.set_length(operation.total);
                 bar.set_position(operation.done);
                 let waits = screens::describe_wait(&operation);
@@ -226,14 +227,14 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
                     });
                 }
                 // The node may be restarting, so keep polling until the timeout.
-                if clock.now().since(last_response_at) >= UNREACHABLE_TIMEOUT {
+                if deadline.has_passed() {
                     bar.finish_and_clear();
                     return Err(lost_contact_failure(started, &error));
                 }
             }
             Err(error) => return Err(Failure::from_read_error(&error)),
         }
-        clock.sleep(POLL_INTERVAL).await;
+        env.clock.sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -199,8 +199,9 @@ pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Fa
     if let Ok(style) = ProgressStyle::with_template("snapshot [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
         bar.set_style(style.progress_chars("=> "));
     }
-    let clock = Env::real().clock;
-    let mut last_response_at = clock.now();
+
+    let env = Env::real();
+    let mut deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
     let mut reported = None;
     loop {
         match client.operation(id).await {
@@ -209,7 +210,7 @@ pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Fa
                 return Ok(operation);
             }
             Ok(operation) => {
-                last_response_at = clock.now();
+                deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
                 bar.set_length(operation.total);
                 bar.set_position(operation.done);
                 bar.set_message(operation.error.clone().unwrap_or_default());
@@ -219,15 +220,13 @@ pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Fa
                     reported = operation.error;
                 }
             }
-            Err(error)
-                if error.code == ErrorCode::NotKnown || clock.now().since(last_response_at) >= UNREACHABLE_TIMEOUT =>
-            {
+            Err(error) if error.code == ErrorCode::NotKnown || deadline.has_passed() => {
                 bar.finish_and_clear();
                 return Err(Failure { next: "`quorate snapshot list`".into(), ..Failure::from_write_error(&error) });
             }
             Err(_) => {}
         }
-        clock.sleep(POLL_INTERVAL).await;
+        env.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
