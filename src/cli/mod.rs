@@ -29,7 +29,7 @@ use commands::Cli;
 use daemon::log_queue;
 use support::help;
 use support::help_groups::group_commands;
-use support::output::{Exit, Failure, OutputStyle};
+use support::output::{Failure, OutputStyle};
 
 /// Maximum time that leftover tasks may delay process exit.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
     let cli = (!is_supervisor).then(parse_arguments);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::new(Exit::Failed, format!("cannot start threads: {error}"), "").report(),
+        Err(error) => return Failure::general(format!("cannot start threads: {error}"), "").report(),
     };
     let Some(cli) = cli else { return runtime.block_on(commands::supervise(std::env::args_os().skip(1).collect())) };
     let ended = runtime.block_on(cli.run());

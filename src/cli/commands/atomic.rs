@@ -3,11 +3,11 @@
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs, WriteArgs};
+use crate::cli::support::args::{ConnectionArgs, ObjectArgs, WriteArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::{object_id, quoted_key, show_explain, show_written};
-use crate::cli::support::output::{Exit, Failure, json, print};
+use crate::cli::support::output::{Exit, Failure, Format, print, print_json};
 use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Lifetime, Outcome, WriteAnswer, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
@@ -60,18 +60,18 @@ pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Unknown, "the increment was applied, but the response has no sum", ""));
     };
     match args.connection.output {
-        Some(Format::Json) => print(&json(&json!({
+        Some(Format::Json) => print_json(&json!({
             "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "value": sum,
             "etag": answer.etag.to_string(), "write": answer.counted, "explain": answer.explain,
-        }))?),
-        _ => print(format!("{sum}\n").as_bytes()),
+        })),
+        _ => print(format!("{sum}\n")),
     }
 }
 
 pub(super) fn parse_amount(amount: &str) -> Result<i64, Failure> {
     amount.parse().map_err(|_| {
         let text = format!("the amount must be a signed 64-bit integer, got {:?}", excerpt(amount));
-        Failure::new(Exit::Usage, text, "give a whole number, such as 5 or -2")
+        Failure::usage(text, "give a whole number, such as 5 or -2")
     })
 }
 
@@ -96,7 +96,7 @@ async fn submit(
     connection: &ConnectionArgs,
 ) -> Result<WriteAnswer, Failure> {
     let id = request.id.clone();
-    let client = levels.apply_to(&client(connection, |_| {})?);
+    let client = levels.apply_to(&client(connection)?);
     let options = WriteOptions { ttl, explain, ..levels.write_options(connection.timeout) };
     let answer = client.submit(request.with_options(options)).await.map_err(|error| atomic_failure(&id, &error))?;
     if let Some(explain) = &answer.explain {
@@ -121,18 +121,18 @@ pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
             Failure::new(exit(Exit::Failed), failure.text.clone(), show)
         }
         (_, Some(ErrorReason::NotLinearizable)) => {
-            Failure { next: "`quorate bucket set BUCKET mode=linearizable` creates such a bucket".into(), ..failure }
+            failure.with_next("`quorate bucket set BUCKET mode=linearizable` creates such a bucket")
         }
         (_, Some(ErrorReason::NotMergeable)) => {
             let next = "`quorate bucket set BUCKET mode=set` creates such a bucket, as do mode=counter and mode=map";
-            Failure { next: next.into(), ..failure }
+            failure.with_next(next)
         }
         (_, Some(ErrorReason::NeedsPatch)) => {
             let object = format!("{} {}", id.bucket, quoted_key(id));
             let next = format!(
                 "`quorate patch {object}` takes --increment, --add or --set; with --clear it replaces the value"
             );
-            Failure { next, ..failure }
+            failure.with_next(next)
         }
         _ => failure,
     }
@@ -141,9 +141,7 @@ pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
 /// Like [`write_failure`], for a request that a weaker consistency level cannot help.
 pub(super) fn atomic_failure(id: &ObjectId, error: &Error) -> Failure {
     match write_failure(id, error) {
-        failure if failure.exit == Exit::Quorum => {
-            Failure { next: "`quorate status` shows which nodes are down".into(), ..failure }
-        }
+        failure if failure.exit == Exit::Quorum => failure.with_next("`quorate status` shows which nodes are down"),
         failure => failure,
     }
 }

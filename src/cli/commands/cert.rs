@@ -122,15 +122,11 @@ fn create_ca(dir: &Path, days: i64) -> Result<(), Failure> {
 
 fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
     if args.name.eq_ignore_ascii_case(CA_NAME) {
-        return Err(Failure::new(
-            Exit::Usage,
-            "that name is reserved for the CA's files",
-            "use another, with --host ca",
-        ));
+        return Err(Failure::usage("that name is reserved for the CA's files", "use another, with --host ca"));
     }
     let unusable = |problem: &dyn Display| {
         let next = "check --dir, or create a CA with `quorate cert ca`";
-        Failure::new(Exit::Usage, format!("cannot use the CA: {problem}"), next)
+        Failure::usage(format!("cannot use the CA: {problem}"), next)
     };
     let ca_files = PemFiles::new(dir, CA_NAME);
     std::fs::metadata(&ca_files.key).map_err(|error| unusable(&format!("{}: {error}", ca_files.key.display())))?;
@@ -157,7 +153,7 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
             other => other.to_string(),
         };
         let next = "issue it with your CA's own tools, or create a CA with `quorate cert ca` in another --dir";
-        Failure::new(Exit::Failed, format!("nodes would reject the certificate, so it was not written: {cause}"), next)
+        Failure::general(format!("nodes would reject the certificate, so it was not written: {cause}"), next)
     })?;
     files.write(&certificate, &key, args.days)
 }
@@ -195,7 +191,7 @@ impl PemFiles {
 
     fn ensure_absent(&self, next: &str) -> Result<(), Failure> {
         match [&self.certificate, &self.key].into_iter().find(|path| path.exists()) {
-            Some(path) => Err(Failure::new(Exit::Failed, format!("{} already exists", path.display()), next)),
+            Some(path) => Err(Failure::general(format!("{} already exists", path.display()), next)),
             None => Ok(()),
         }
     }

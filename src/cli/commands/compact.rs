@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::{NodeResponse, TargetNodes};
-use crate::cli::support::output::{Exit, Failure, json, print, size, warn};
+use crate::cli::support::output::{Failure, Format, print, print_json, size, warn};
 use crate::cli::support::series::Series;
 use crate::client::Client;
 use crate::kv::admin::{WorkerCommand, WorkerView};
@@ -39,7 +38,7 @@ pub(super) async fn compact(targets: TargetNodes) -> Result<(), Failure> {
         match compact_node(&client).await {
             Ok(done) => {
                 if !as_json {
-                    print(format!("{node}: {} -> {}\n", size(done.bytes_before), size(done.bytes_after)).as_bytes())?;
+                    print(format!("{node}: {} -> {}\n", size(done.bytes_before), size(done.bytes_after)))?;
                 }
                 responses.push(NodeResponse::success(node, done));
             }
@@ -51,7 +50,7 @@ pub(super) async fn compact(targets: TargetNodes) -> Result<(), Failure> {
         }
     }
     if as_json {
-        print(&json(&responses)?)?;
+        print_json(&responses)?;
     }
     failure.map_or(Ok(()), Err)
 }
@@ -60,12 +59,10 @@ async fn compact_node(client: &Client) -> Result<Compacted, Failure> {
     let bytes_before = store_size(client).await?;
     // A run in progress may have passed data that was deleted since it began.
     let idle = wait_for_worker(client, |worker| worker.state == "idle").await?;
-    client.control_worker(WORKER, WorkerCommand::Run).await.map_err(|error| Failure::from_read_error(&error))?;
+    client.control_worker(WORKER, WorkerCommand::Run).await.map_err(Failure::from_read_error)?;
     let ended = wait_for_worker(client, |worker| worker.runs != idle.runs).await?;
     match ended.error {
-        Some(error) if ended.error_at != idle.error_at => {
-            Err(Failure::new(Exit::Failed, error, "fix the cause, then retry"))
-        }
+        Some(error) if ended.error_at != idle.error_at => Err(Failure::general(error, "fix the cause, then retry")),
         _ => Ok(Compacted { bytes_before, bytes_after: store_size(client).await? }),
     }
 }
@@ -73,23 +70,23 @@ async fn compact_node(client: &Client) -> Result<Compacted, Failure> {
 async fn wait_for_worker(client: &Client, wanted: impl Fn(&WorkerView) -> bool) -> Result<WorkerView, Failure> {
     let clock = Env::real().clock;
     loop {
-        let view = client.workers().await.map_err(|error| Failure::from_read_error(&error))?;
+        let view = client.workers().await.map_err(Failure::from_read_error)?;
         let Some(worker) = view.workers.into_iter().find(|worker| worker.name == WORKER) else {
             let text = "the node is not serving yet, keeps its data in memory, or is too old to compact on request";
-            return Err(Failure::new(Exit::Failed, text, "`quorate status`"));
+            return Err(Failure::general(text, "`quorate status`"));
         };
         if wanted(&worker) {
             return Ok(worker);
         }
         if worker.state == "paused" {
-            return Err(Failure::new(Exit::Failed, "compaction is paused", "`quorate workers resume compaction`"));
+            return Err(Failure::general("compaction is paused", "`quorate workers resume compaction`"));
         }
         clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn store_size(client: &Client) -> Result<u64, Failure> {
-    let series = Series::parse(&client.metrics().await.map_err(|error| Failure::from_read_error(&error))?);
+    let series = Series::parse(&client.metrics().await.map_err(Failure::from_read_error)?);
     let gauges = ["quorate_store_table_bytes", "quorate_store_buffer_bytes"];
     Ok(gauges.into_iter().filter_map(|name| series.sum(name, &[])).sum::<f64>() as u64)
 }

@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 
 use crate::cli::config::{DOCUMENTED, ResolvedSettings, effective_settings, render_toml, unknown_level_warning};
 use crate::cli::daemon::settings::{load, settings_failure};
-use crate::cli::support::args::{Format, ServerArgs};
-use crate::cli::support::output::{Failure, json, note, print};
+use crate::cli::support::args::ServerArgs;
+use crate::cli::support::output::{Failure, Format, note, print, print_as};
 
 pub(super) const CONFIG: &str = "\
 Examples:
@@ -67,7 +67,7 @@ pub(super) fn config(args: ConfigArgs) -> Result<(), Failure> {
     match args.command {
         ConfigCommand::Check(server) => check(&server),
         ConfigCommand::Show(args) => show(&args),
-        ConfigCommand::Default => print(DOCUMENTED.as_bytes()),
+        ConfigCommand::Default => print(DOCUMENTED),
     }
 }
 
@@ -92,8 +92,5 @@ fn check(server: &ServerArgs) -> Result<(), Failure> {
 
 fn show(args: &ConfigShowArgs) -> Result<(), Failure> {
     let all = effective_settings(&load_and_validate(&args.server)?.settings);
-    match args.output {
-        Some(Format::Json) => print(&json(&all)?),
-        other => print(render_toml(&all, args.origin || other == Some(Format::Wide)).as_bytes()),
-    }
+    print_as(args.output, &all, |wide, _| render_toml(&all, args.origin || wide))
 }

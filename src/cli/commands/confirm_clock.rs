@@ -2,9 +2,8 @@
 
 use clap::Args;
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::TargetNodes;
-use crate::cli::support::output::{Exit, Failure, json, note, print};
+use crate::cli::support::output::{Failure, Format, note, print_json};
 use crate::kv::ErrorCode;
 use crate::kv::admin::ClockConfirmation;
 use crate::kv::wire::date::rfc3339;
@@ -32,17 +31,17 @@ pub(super) async fn confirm_clock(ConfirmClockArgs { targets }: ConfirmClockArgs
     let clients = if targets.selects_all() { Vec::new() } else { targets.clients().await? };
     let [(_, client)] = &clients[..] else {
         let next = "pick a node from `quorate members`, then run `quorate confirm-clock --node NAME`";
-        return Err(Failure::new(Exit::Usage, "name exactly one node whose clock is right", next));
+        return Err(Failure::usage("name exactly one node whose clock is right", next));
     };
 
     let confirmation = ClockConfirmation { time: Some(rfc3339(Env::real().clock.wall())) };
     let confirmed = client.confirm_clock(&confirmation).await.map_err(|error| match error.code {
-        ErrorCode::ClockDrift => Failure::new(Exit::Failed, error.detail, "`quorate doctor` compares the clocks"),
+        ErrorCode::ClockDrift => Failure::general(error.detail, "`quorate doctor` compares the clocks"),
         _ => Failure::from_write_error(&error),
     })?;
 
     if targets.admin.connection.output == Some(Format::Json) {
-        return print(&json(&confirmed)?);
+        return print_json(&confirmed);
     }
     note(&format!("the clock of {} is confirmed", confirmed.node));
     Ok(())

@@ -6,11 +6,11 @@ use indicatif::HumanCount;
 use serde_json::json;
 
 use super::keys::{gap_line, render_page};
-use crate::cli::support::args::{DeleteArgs, Format};
+use crate::cli::support::args::DeleteArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
+use crate::cli::support::output::{Exit, Failure, Format, confirm, note, print_if_open, print_json};
 use crate::client::Client;
 use crate::kv::range_delete::{RangeDelete, listing_levels};
 use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
@@ -58,7 +58,7 @@ pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
     }
 
     match (is_json, args.dry_run) {
-        (true, dry_run) => print(&json(&json!({ "matched": found, "deleted": deleted, "dry_run": dry_run }))?)?,
+        (true, dry_run) => print_json(&json!({ "matched": found, "deleted": deleted, "dry_run": dry_run }))?,
         (false, true) => note(&format!("{bucket}: {} would be deleted", key_count(found))),
         (false, false) => note(&format!("{bucket}: {} deleted", key_count(deleted))),
     }
@@ -72,15 +72,14 @@ impl Deletion {
         let bounds = [("--prefix", &args.prefix), ("--start", &args.start), ("--end", &args.end)];
         if let Some((flag, _)) = bounds.iter().find(|(_, bound)| bound.as_deref() == Some("")) {
             let next = format!("give it a value; to delete every key, run `quorate bucket purge {bucket}`");
-            return Err(Failure::new(Exit::Usage, format!("{flag} is empty"), next));
+            return Err(Failure::usage(format!("{flag} is empty"), next));
         }
         let start = args.start.clone().unwrap_or_default().into();
         let range = ListRange { start, end: args.end.clone().map(Into::into), ..ListRange::default() };
         let levels = Levels::for_write(args.write.r, args.write.w, args.write.consistency, args.write.sloppy);
-        let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+        let client = client(&args.connection)?.outwaiting_rate_limits();
         let timeout = args.connection.timeout.max(MIN_TIMEOUT);
-        let mut defaults =
-            client.bucket_defaults(bucket.clone(), timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+        let mut defaults = client.bucket_defaults(bucket.clone(), timeout).await.map_err(Failure::from_read_error)?;
         defaults.w = args.write.w.or(args.write.consistency).unwrap_or(defaults.w);
         defaults.sloppy |= levels.write_options(timeout).sloppy;
         let r = levels.read_level().unwrap_or(defaults.r);
@@ -95,7 +94,7 @@ impl Deletion {
 
     fn range_delete(&self) -> Result<RangeDelete<'_>, Failure> {
         RangeDelete::new(&self.client, self.bucket.clone(), self.range.clone(), self.listing.clone(), self.defaults)
-            .map_err(|error| Failure::from_read_error(&error))
+            .map_err(Failure::from_read_error)
     }
 
     /// Returns a page of the keys that the deletion would find.
@@ -104,14 +103,14 @@ impl Deletion {
         let page = self.list_at(range, r, cursor.clone()).await?;
         let Some(level) = other_level else { return Ok(page) };
         let other = self.list_at(range, level, cursor).await?;
-        self.range_delete()?.merge(page, other).map_err(|error| Failure::from_read_error(&error))
+        self.range_delete()?.merge(page, other).map_err(Failure::from_read_error)
     }
 
     /// Fails if the page omits a partition, whose keys would silently survive.
     async fn list_at(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
         let options = ListOptions { r, cursor, ..self.listing.clone() };
         let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
-        let page = page.map_err(|error| Failure::from_read_error(&error))?;
+        let page = page.map_err(Failure::from_read_error)?;
         match page.gaps.first() {
             Some(gap) => {
                 Err(Failure::new(Exit::Quorum, gap_line(gap), "check `quorate status` for down nodes, then retry"))
@@ -138,7 +137,7 @@ fn describe_bounds(args: &DeleteArgs) -> String {
 fn delete_failure(error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
     if failure.exit == Exit::Unknown {
-        return Failure { next: "run the command again, which also completes this delete".into(), ..failure };
+        return failure.with_next("run the command again, which also completes this delete");
     }
     if error.code == ErrorCode::PreconditionFailed {
         return Failure::new(Exit::Condition, failure.text, "the key was written meanwhile; run the command again");

@@ -11,7 +11,7 @@ use crate::cli::daemon::hosts::{NodeAction, SharedProcess};
 use crate::cli::daemon::logs::Logs;
 use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::support::args::DevArgs;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print};
+use crate::cli::support::output::{Failure, OutputStyle, note, print};
 use crate::cli::support::signals::Signals;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
@@ -46,7 +46,7 @@ impl ScratchDir {
         let path = std::env::temp_dir().join(format!("{name}-{}-{unique:016x}", std::process::id()));
         std::fs::create_dir(&path).map_err(|error| {
             let text = format!("cannot create the temporary directory {}: {error}", path.display());
-            Failure::new(Exit::Failed, text, "set TMPDIR to a writable directory")
+            Failure::general(text, "set TMPDIR to a writable directory")
         })?;
         Ok(Self(path))
     }
@@ -76,16 +76,12 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
     if let Some(regions) = &args.regions {
         args.nodes = u16::try_from(regions.nodes()).expect("the parser limits the nodes");
         if let Some(Err(error)) = args.wan.as_ref().map(|wan| wan.check(regions)) {
-            return Err(Failure::new(Exit::Usage, format!("--wan: {error}"), "list each pair of the --regions once"));
+            return Err(Failure::usage(format!("--wan: {error}"), "list each pair of the --regions once"));
         }
     }
     if let Some((key, _)) = args.settings.iter().find(|(key, _)| PER_NODE_SETTINGS.contains(&key.as_str())) {
         let text = format!("--set cannot change {key}, which `quorate dev` chooses for each node");
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            "use --base-port, --data-dir or --regions, or run `quorate server`",
-        ));
+        return Err(Failure::usage(text, "use --base-port, --data-dir or --regions, or run `quorate server`"));
     }
 
     // The nodes share one log.
@@ -100,7 +96,7 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
             "{} nodes starting at port {} need ports up to {last}, but the highest port is 65535",
             args.nodes, args.base_port
         );
-        return Err(Failure::new(Exit::Usage, text, "--base-port 7400"));
+        return Err(Failure::usage(text, "--base-port 7400"));
     }
     let scratch = match &args.data_dir {
         None => Some(ScratchDir::new("quorate-dev")?),
@@ -117,11 +113,11 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
     let started = start(&args, &root, &mut nodes, &host);
     let ended = tokio::select! {
         biased;
-        name = signals.next() => Err(Failure::new(Exit::Failed, format!("received {name} before the cluster was up"), "")),
+        name = signals.next() => Err(Failure::general(format!("received {name} before the cluster was up"), "")),
         started = started => started,
     };
     if ended.is_ok() {
-        print(welcome(&args).as_bytes())?;
+        print(welcome(&args))?;
         let description = match (&args.data_dir, has_durable_storage()) {
             (_, false) => "in memory (this build has no durable storage)".to_owned(),
             (None, _) => "temporary".to_owned(),
@@ -206,15 +202,14 @@ async fn start(args: &DevArgs, root: &Path, nodes: &mut Vec<Member>, host: &Arc<
     );
     let join_states = env.timeout(BOOTSTRAP_TIMEOUT, serving).await.map_err(|_| {
         let text = format!("the cluster was not up within {} s", BOOTSTRAP_TIMEOUT.as_secs());
-        Failure::new(
-            Exit::Failed,
+        Failure::general(
             text,
             "if you reuse a --data-dir, give the same --nodes, --regions and --base-port as when it was created",
         )
     })?;
     for join_state in join_states {
         if let JoinState::Refused(reason) = join_state {
-            return Err(Failure::new(Exit::Failed, format!("a node refuses to join the cluster: {reason}"), ""));
+            return Err(Failure::general(format!("a node refuses to join the cluster: {reason}"), ""));
         }
     }
     // Until its first heartbeats return, a node treats the others as down and rejects quorum
@@ -258,7 +253,7 @@ fn node_settings(
 }
 
 fn usage_failure(error: SettingsError) -> Failure {
-    Failure::new(Exit::Usage, error.to_string(), "")
+    Failure::usage(error.to_string(), "")
 }
 
 fn welcome(args: &DevArgs) -> String {

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::TargetNodes;
-use crate::cli::support::output::{Exit, Failure, json, note, print};
+use crate::cli::support::output::{Exit, Failure, Format, note, print_json};
 use crate::client::Client;
 use crate::kv::admin::DrainView;
 use crate::platform::env::Env;
@@ -41,18 +40,18 @@ pub(super) struct DrainArgs {
 pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
     if args.targets.selects_all() {
         let next = "pick a node from `quorate members`, then run `quorate drain --node NAME`";
-        return Err(Failure::new(Exit::Usage, "no node specified; name exactly one node to drain", next));
+        return Err(Failure::usage("no node specified; name exactly one node to drain", next));
     }
     let clients = args.targets.clients().await?;
     let [(name, client)] = &clients[..] else {
         let text = format!("only one node can be drained at a time, got {}", clients.len());
-        return Err(Failure::new(Exit::Usage, text, "`quorate drain --node NAME`"));
+        return Err(Failure::usage(text, "`quorate drain --node NAME`"));
     };
-    let initial = client.set_draining(!args.undo).await.map_err(|error| Failure::from_write_error(&error))?;
+    let initial = client.set_draining(!args.undo).await.map_err(Failure::from_write_error)?;
     let name = if initial.node.is_empty() { name } else { &initial.node };
     let view = if args.undo { initial.clone() } else { wait_until_drained(client, initial.clone(), args.wait).await? };
     if args.targets.admin.connection.output == Some(Format::Json) {
-        print(&json(&view)?)?;
+        print_json(&view)?;
     }
     match view.state.as_str() {
         _ if args.undo => {
@@ -72,11 +71,7 @@ pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
         }
         _ => {
             let text = format!("{name} has not finished draining: {}", describe_remaining_work(&view));
-            Err(Failure::new(
-                Exit::Failed,
-                text,
-                "run the command again to keep waiting; `quorate hints` shows pending hints",
-            ))
+            Err(Failure::general(text, "run the command again to keep waiting; `quorate hints` shows pending hints"))
         }
     }
 }
@@ -94,7 +89,7 @@ async fn wait_until_drained(client: &Client, mut view: DrainView, timeout: Durat
         }
 
         env.clock.sleep(POLL_INTERVAL).await;
-        view = client.drain_view().await.map_err(|error| Failure::from_read_error(&error))?;
+        view = client.drain_view().await.map_err(Failure::from_read_error)?;
     }
     Ok(view)
 }

@@ -43,7 +43,7 @@ pub(super) struct ExportArgs {
 
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+    let client = client(&args.connection)?.outwaiting_rate_limits();
     let mut writer = LineWriter::default();
     let exported = write_keys(&client, &bucket, args, &mut writer).await;
     if exported.is_err() {
@@ -140,7 +140,7 @@ impl LineWriter {
     pub(super) fn abandon(&mut self) -> Result<(), Failure> {
         self.release_newest();
         self.flush()?;
-        print(format!("{INCOMPLETE_MARKER}\n").as_bytes())
+        print(format!("{INCOMPLETE_MARKER}\n"))
     }
 
     /// Prints the rest of a complete export. Returns whether stdout is still open.
@@ -167,7 +167,7 @@ impl Collection<'_> {
     ) -> Result<bool, Failure> {
         let read =
             client.get(self.id.clone(), ReadOptions { r: Level::Quorum, timeout, ..ReadOptions::default() }).await;
-        let siblings = read.map_err(|error| Failure::from_read_error(&error))?.siblings;
+        let siblings = read.map_err(Failure::from_read_error)?.siblings;
         if siblings.iter().flat_map(|sibling| &sibling.value).any(|value| is_summary(value.content_type.as_deref())) {
             return Box::pin(self.write(client, timeout, writer)).await;
         }
@@ -191,9 +191,9 @@ impl Collection<'_> {
                 }
                 Err(error) if error.code == ErrorCode::PreconditionFailed => {
                     let text = format!("{} was deleted, replaced or drained while it was exported", self.id);
-                    return Err(Failure::new(Exit::Failed, text, "export again"));
+                    return Err(Failure::general(text, "export again"));
                 }
-                Err(error) => return Err(Failure::from_read_error(&error)),
+                Err(error) => return Err(Failure::from_read_error(error)),
             };
             let part = SiblingView { value: Some(Value { meta: meta.clone(), ..page.value }), ..self.summary.clone() };
             let mut exported = ExportedKey::new(&self.id.key, vec![part], self.settings.clone());

@@ -9,9 +9,9 @@ use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde::Serialize;
 
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{NodeResponse, admin_client, member_clients, target_clients};
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print_as, table};
 use crate::client::Client;
 use crate::kv::admin::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultsView, MemberView};
 use crate::kv::{Error, ErrorCode};
@@ -246,7 +246,7 @@ fn ensure_all_reached(missed: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let next = "restart a `quorate dev` node with `quorate fault heal`, or a standalone server manually";
-    Err(Failure::new(Exit::Failed, format!("cannot reach the admin API of {}", missed.join(", ")), next))
+    Err(Failure::general(format!("cannot reach the admin API of {}", missed.join(", ")), next))
 }
 
 fn note_injected(named: &[String]) {
@@ -254,7 +254,7 @@ fn note_injected(named: &[String]) {
 }
 
 async fn resolve_names(admin: &AdminArgs, names: &[String]) -> Result<Vec<String>, Failure> {
-    let status = admin_client(admin)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
+    let status = admin_client(admin)?.status().await.map_err(Failure::from_read_error)?;
     select_members(&status.members, names)
 }
 
@@ -281,7 +281,7 @@ fn fault_failure(node: &str, error: &Error) -> Failure {
     match error.code {
         ErrorCode::NotKnown => {
             let next = "enable fault injection with `quorate server --enable-faults`, or use `quorate dev`";
-            Failure::new(Exit::Failed, format!("{node}: {}", error.detail), next)
+            Failure::general(format!("{node}: {}", error.detail), next)
         }
         _ => Failure::from_write_error(error),
     }
@@ -353,10 +353,7 @@ async fn show(args: &AdminArgs) -> Result<(), Failure> {
             Err(error) => NodeResponse::failure(name, &error.detail),
         });
     }
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&responses)?),
-        _ => print(render(&responses, OutputStyle::stdout()).as_bytes()),
-    }
+    print_as(args.connection.output, &responses, |_, paint| render(&responses, paint))
 }
 
 fn render(responses: &[NodeResponse<NodeFaults>], paint: OutputStyle) -> String {

@@ -1,20 +1,18 @@
 //! `quorate hints`: shows pending hints and waits for their replay.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::cli::config;
-use crate::cli::support::args::{AdminArgs, ConnectionArgs, Format};
+use crate::cli::support::args::{AdminArgs, ConnectionArgs};
 use crate::cli::support::connect::{NodeResponse, report_unreachable, target_clients};
 use crate::cli::support::credentials::CredentialArgs;
 use crate::cli::support::node_views;
 use crate::cli::support::output::{
-    Exit, Failure, OutputStyle, format_timestamp, json, note, print, size, state_cell, table,
+    Failure, Format, OutputStyle, format_timestamp, note, print_as, print_json, progress_bar, size, state_cell, table,
 };
 use crate::kv::admin::{HintsLeft, HintsView, HintsWaited};
 use crate::platform::env::Env;
@@ -101,10 +99,7 @@ pub(super) async fn hints(args: HintsArgs) -> Result<(), Failure> {
 async fn show(args: &AdminArgs) -> Result<(), Failure> {
     let nodes = target_clients(args).await?;
     let responses = node_views::query(&nodes, async |client| client.hints().await, |view| &view.node).await;
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&responses)?)?,
-        other => print(render(&responses, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?,
-    }
+    print_as(args.connection.output, &responses, |wide, paint| render(&responses, wide, paint))?;
     report_unreachable(&responses)
 }
 
@@ -173,12 +168,7 @@ async fn wait(args: WaitArgs) -> Result<(), Failure> {
     let nodes = target_clients(&admin).await?;
     let env = Env::real();
     let deadline = env.deadline_in(timeout);
-    let target =
-        if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(None, target);
-    if let Ok(style) = ProgressStyle::with_template("hints [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
-        bar.set_style(style.progress_chars("=> "));
-    }
+    let bar = progress_bar("hints");
 
     // Per node: the sync point and the dropped-hint counter at that time.
     let mut points: Vec<Option<(Wall, u64)>> = vec![None; nodes.len()];
@@ -216,14 +206,13 @@ async fn wait(args: WaitArgs) -> Result<(), Failure> {
 
         bar.finish_and_clear();
         if output == Some(Format::Json) {
-            print(&json(&responses)?)?;
+            print_json(&responses)?;
         }
         if done {
             note(&completion_message(dropped_since(&points, &responses)));
             return Ok(());
         }
-        return Err(Failure::new(
-            Exit::Failed,
+        return Err(Failure::general(
             format!("hint replay did not finish within {timeout:?}: {}", describe_pending(&responses)),
             "`quorate hints` shows why",
         ));

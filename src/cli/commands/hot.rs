@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use comfy_table::Cell;
 
-use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Failure, OutputStyle, json, note, print, size, table};
+use crate::cli::support::output::{Failure, OutputStyle, note, print_as, size, table};
 use crate::kv::usage::{HotEntry, HotView};
 use crate::protocol::types::escape;
 
@@ -52,17 +52,12 @@ enum Measure {
 
 pub(super) async fn hot(args: HotArgs) -> Result<(), Failure> {
     let bucket = args.bucket.as_deref().map(parse_bucket).transpose()?;
-    let view = client(&args.connection, |_| {})?
-        .hot(bucket.as_ref(), args.top, args.connection.timeout.max(MIN_TIMEOUT))
-        .await;
-    let view = view.map_err(|error| Failure::from_read_error(&error))?;
+    let view = client(&args.connection)?.hot(bucket.as_ref(), args.top, args.connection.timeout.max(MIN_TIMEOUT)).await;
+    let view = view.map_err(Failure::from_read_error)?;
     if !view.incomplete.is_empty() {
         note(&format!("note: the requests to {} are missing", view.incomplete.join(", ")));
     }
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&view)?),
-        format => print(render(&view, args.by, format == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    print_as(args.connection.output, &view, |wide, paint| render(&view, args.by, wide, paint))
 }
 
 fn render(view: &HotView, by: Measure, is_wide: bool, paint: OutputStyle) -> String {

@@ -8,10 +8,10 @@ use comfy_table::Cell;
 use serde_json::json;
 
 use super::index::QueryArgs;
-use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::{parse_bucket, preview};
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, print_if_open, table};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, note, print, print_if_open, print_json, table};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::folders::Listed;
@@ -92,7 +92,7 @@ pub(super) struct KeysArgs {
 }
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
-    let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+    let client = client(&args.connection)?.outwaiting_rate_limits();
     let Some(path) = &args.bucket else { return list_buckets(&client, &args.connection).await };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let bucket = parse_bucket(bucket)?;
@@ -151,8 +151,8 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         // An incomplete count is not printed, because it would look like a complete one.
         return match args.connection.output {
             _ if !args.count => Ok(()),
-            Some(Format::Json) => print(&json(&json!({ "count": count }))?),
-            _ => print(format!("{count}\n").as_bytes()),
+            Some(Format::Json) => print_json(&json!({ "count": count })),
+            _ => print(format!("{count}\n")),
         };
     }
     gaps.gaps().iter().for_each(|gap| note(&format!("note: {}", gap_line(gap))));
@@ -163,7 +163,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
 /// Prints the name of each bucket that has settings, indexes or data.
 async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<(), Failure> {
     let list = client.all_buckets(connection.timeout.max(ListOptions::default().timeout)).await;
-    let list = list.map_err(|error| Failure::from_read_error(&error))?;
+    let list = list.map_err(Failure::from_read_error)?;
     if !list.incomplete.is_empty() {
         note(&format!("note: buckets stored only on {} may be missing", list.incomplete.join(", ")));
     }
@@ -171,7 +171,7 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
         Some(Format::Json) => format!("{}\n", json!({ "bucket": bucket.bucket })),
         _ => format!("{}\n", bucket.bucket),
     };
-    print(list.buckets.iter().map(line).collect::<String>().as_bytes())
+    print(list.buckets.iter().map(line).collect::<String>())
 }
 
 /// Like [`render_page`], with folders, each key's term, and its context in JSON.
@@ -218,7 +218,7 @@ fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<
     let mut text = Vec::new();
     for document in documents {
         serde_json::to_writer(&mut text, &document)
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot encode the key as JSON: {error}"), ""))?;
+            .map_err(|error| Failure::general(format!("cannot encode the key as JSON: {error}"), ""))?;
         text.push(b'\n');
     }
     Ok(text)

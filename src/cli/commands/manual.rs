@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
-use crate::cli::support::output::{Exit, Failure, note, print};
+use crate::cli::support::output::{Failure, note, print};
 
 pub(super) const COMPLETIONS: &str = "\
 The Debian package installs completions for bash, zsh and fish.
@@ -43,11 +43,7 @@ pub(super) fn completions(args: &CompletionsArgs, mut root: Command) -> Result<(
 
 pub(super) fn man(args: &ManArgs, root: Command) -> Result<(), Failure> {
     let failed = |place: &str, error: io::Error| {
-        Failure::new(
-            Exit::Failed,
-            format!("{place} cannot be written: {error}"),
-            "give `quorate man DIR` a writable directory",
-        )
+        Failure::general(format!("{place} cannot be written: {error}"), "give `quorate man DIR` a writable directory")
     };
     let mut command = root.disable_help_subcommand(true);
     command.build();

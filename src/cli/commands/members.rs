@@ -2,12 +2,10 @@
 
 use comfy_table::Cell;
 
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::degraded::degraded_label;
-use crate::cli::support::output::{
-    Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
-};
+use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, print_as, shows_regions, state_cell, table};
 use crate::kv::admin::{Members, WithDegraded};
 
 /// Largest phi displayed. Higher values only mean that the member has been down for a long time.
@@ -15,11 +13,8 @@ const MAX_DISPLAYED_PHI: f64 = 99.0;
 
 pub(super) async fn members(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
-    let members = client.members_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&members)?),
-        other => print(render(&members, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    let members = client.members_with_degraded().await.map_err(Failure::from_read_error)?;
+    print_as(args.connection.output, &members, |wide, paint| render(&members, wide, paint))
 }
 
 fn render(body: &WithDegraded<Members>, wide: bool, paint: OutputStyle) -> String {

@@ -298,7 +298,7 @@ impl Cli {
             Command::Doctor(args) => Box::pin(doctor::doctor(*args)).await,
             Command::Completions(args) => manual::completions(&args, Cli::command()),
             Command::Man(args) => manual::man(&args, Cli::command()),
-            Command::Version => print(Cli::command().render_version().as_bytes()),
+            Command::Version => print(Cli::command().render_version()),
             Command::Ping(args) => Box::pin(ping::ping(args)).await,
             Command::Bench(args) => Box::pin(bench::bench(args)).await,
             Command::Lab(args) => Box::pin(lab::lab(args)).await,

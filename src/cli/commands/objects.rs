@@ -10,14 +10,14 @@ use serde_json::json;
 
 use super::atomic::{write_failure, write_if};
 use super::delete_range::delete_range;
-use crate::cli::support::args::{ConnectionArgs, DeleteArgs, Format, GetArgs, PutArgs, WhereArgs, WriteArgs};
+use crate::cli::support::args::{ConnectionArgs, DeleteArgs, GetArgs, PutArgs, WhereArgs, WriteArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::{Effect, Levels, overwrites_without_context};
 use crate::cli::support::object_io::{
     not_found, object_id, quoted_key, render_siblings, resolve_commands, show_explain, show_written, value_bytes,
 };
 use crate::cli::support::output::{
-    Exit, Failure, OutputStyle, json, micros, note, print, result_label, shows_regions, state_cell, table,
+    Exit, Failure, Format, OutputStyle, micros, note, print, print_json, result_label, shows_regions, state_cell, table,
 };
 use crate::client::Client;
 use crate::kv::admin::Owners;
@@ -34,7 +34,7 @@ use crate::protocol::types::{ObjectId, Wall, escape};
 pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
     let Some(value) = args.value.take().or_else(|| args.object.take_next_argument()) else {
         let next = "give BUCKET KEY VALUE, or BUCKET/KEY VALUE; a bucket needs no creation";
-        return Err(Failure::new(Exit::Usage, "the bucket, key or value is missing", next));
+        return Err(Failure::usage("the bucket, key or value is missing", next));
     };
     let id = object_id(&args.object)?;
     let bytes = value_bytes(&value)?;
@@ -62,7 +62,7 @@ async fn write(
 
     let id = request.id.clone();
     let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
-    let client = levels.apply_to(&client(connection, |_| {})?);
+    let client = levels.apply_to(&client(connection)?);
     let (verb, effect) = if request.is_delete() { ("delete", Effect::Removes) } else { ("put", Effect::Stores) };
     // Like a removal, a put that misses the current expiry has a wrong result.
     let effect = if request.keep_ttl { Effect::Removes } else { effect };
@@ -120,10 +120,9 @@ fn siblings_failure(id: &ObjectId, seen: &ReadAnswer, verb: &str) -> Failure {
 pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_read(args.r.or(args.consistency), args.sloppy);
-    let client = levels.apply_to(&client(&args.connection, |_| {})?);
+    let client = levels.apply_to(&client(&args.connection)?);
     let options = ReadOptions { explain: args.explain, ..levels.read_options(args.connection.timeout) };
-    let CacheRead { answer, status, .. } =
-        client.read(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
+    let CacheRead { answer, status, .. } = client.read(id.clone(), options).await.map_err(Failure::from_read_error)?;
     if let Some(status) = status
         && (args.explain || args.connection.output == Some(Format::Wide))
     {
@@ -151,7 +150,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
                 explain: answer.explain.clone(),
                 ..Envelope::new(&id, answer.etag, &answer.siblings)
             };
-            print(&json(&envelope)?)?;
+            print_json(&envelope)?;
         }
         Some(format) => {
             let wide = format == Format::Wide;
@@ -160,7 +159,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
                 let etag = answer.etag.map_or_else(|| "-".into(), |etag| etag.to_string());
                 text += &format!("etag     {etag}\ncontext  {}\n", answer.context.0);
             }
-            print(text.as_bytes())?;
+            print(text)?;
         }
         None if count > 1 && !args.latest => return Err(siblings_failure(&id, &answer, "get")),
         None => {
@@ -192,17 +191,17 @@ pub(super) fn print_value(bytes: &[u8]) -> Result<(), Failure> {
         return print(bytes);
     }
     let newline = if bytes.ends_with(b"\n") { "" } else { "\n" };
-    print(format!("{}{newline}", escape::lines(&String::from_utf8_lossy(bytes))).as_bytes())
+    print(format!("{}{newline}", escape::lines(&String::from_utf8_lossy(bytes))))
 }
 
 pub(super) async fn show_replicas(args: WhereArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
-    let client = client(&args.connection, |_| {})?;
-    let owners = client.owners(&id).await.map_err(|error| Failure::from_read_error(&error))?;
+    let client = client(&args.connection)?;
+    let owners = client.owners(&id).await.map_err(Failure::from_read_error)?;
     let explain = read_all_replicas(&client, &id, &owners, &args.connection).await?;
     let now = Env::real().clock.wall();
     if args.connection.output == Some(Format::Json) {
-        return print(&json(&json!({ "owners": owners, "explain": explain }))?);
+        return print_json(&json!({ "owners": owners, "explain": explain }));
     }
     let wide = args.connection.output == Some(Format::Wide);
     let regional = wide || shows_regions(owners.owners.iter().map(|owner| &owner.region));
@@ -245,10 +244,7 @@ pub(super) async fn show_replicas(args: WhereArgs) -> Result<(), Failure> {
         let each = owners.fallbacks.iter().map(|node| format!("{} ({})", node.node, node.state));
         text += &format!("fallback nodes for --sloppy requests: {}\n", each.collect::<Vec<_>>().join(", "));
     }
-    print(
-        format!("{id}  partition {}  token {}  layout {}\n\n{text}", owners.partition, owners.token, owners.layout)
-            .as_bytes(),
-    )
+    print(format!("{id}  partition {}  token {}  layout {}\n\n{text}", owners.partition, owners.token, owners.layout))
 }
 
 /// Returns a prefix of the digest of a replica's object, or the reason why there is none.
@@ -290,7 +286,7 @@ async fn read_all_replicas(
         match client.get(id.clone(), options).await {
             Ok(answer) => return Ok(answer.explain.unwrap_or_default()),
             Err(error) if count > 1 && is_quorum_error(error.code) => {}
-            Err(error) => return Err(Failure::from_read_error(&error)),
+            Err(error) => return Err(Failure::from_read_error(error)),
         }
     }
 }

@@ -8,11 +8,11 @@ use serde_json::value::RawValue;
 
 use super::atomic::{parse_amount, write_failure};
 use super::objects::print_value;
-use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
+use crate::cli::support::args::{ConnectionArgs, ObjectArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::{Effect, Levels};
 use crate::cli::support::object_io::{object_id, show_explain, value_bytes};
-use crate::cli::support::output::{Exit, Failure, json, print};
+use crate::cli::support::output::{Exit, Failure, Format, print_json};
 use crate::kv::{ContextToken, ErrorCode, Kv, Lifetime, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::parse::excerpt;
@@ -85,7 +85,7 @@ struct UpdateArgs {
 }
 
 fn usage(text: impl Into<String>) -> Failure {
-    Failure::new(Exit::Usage, text.into(), "`quorate patch --help` has examples")
+    Failure::usage(text.into(), "`quorate patch --help` has examples")
 }
 
 impl UpdateArgs {
@@ -155,7 +155,7 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_write(None, None, args.w, args.sloppy);
     let timeout = args.connection.timeout;
-    let client = levels.apply_to(&client(&args.connection, |_| {})?);
+    let client = levels.apply_to(&client(&args.connection)?);
     let effect = if update.removes() { Effect::Removes } else { Effect::Stores };
     let read = async || Ok::<_, Failure>(levels.read_before_write(&client, &id, effect, timeout).await?.answer);
 
@@ -200,5 +200,5 @@ fn show_value(id: &ObjectId, answer: &WriteAnswer, output: Option<Format>) -> Re
         "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "etag": answer.etag.to_string(),
         "context": answer.context, "write": answer.counted, "explain": answer.explain,
     });
-    print(&json(&Patched { value, details })?)
+    print_json(&Patched { value, details })
 }

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::cli::support::args::{ConnectionArgs, Format};
-use crate::cli::support::connect::client;
-use crate::cli::support::output::{Failure, json, micros, print};
+use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::client_with;
+use crate::cli::support::output::{Failure, Format, micros, print, print_json};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 
@@ -24,21 +24,21 @@ pub(super) async fn ping(args: ConnectionArgs) -> Result<(), Failure> {
             Ok(time) => json!({ "endpoint": endpoint, "time_us": time }),
             Err(failure) => json!({ "endpoint": endpoint, "error": failure.text }),
         });
-        print(&json(&entries.collect::<Vec<_>>())?)?;
+        print_json(&entries.collect::<Vec<_>>())?;
     } else {
         let lines = responses.filter_map(|(endpoint, result)| {
             Some(format!("PONG from {endpoint} in {}\n", micros(Some(*result.as_ref().ok()?))))
         });
-        print(lines.collect::<String>().as_bytes())?;
+        print(lines.collect::<String>())?;
     }
     let failures = results.into_iter().filter_map(Result::err);
     failures.reduce(|all, next| Failure { text: format!("{}\n{}", all.text, next.text), ..all }).map_or(Ok(()), Err)
 }
 
 async fn round_trip_micros(endpoint: &str, args: &ConnectionArgs) -> Result<u64, Failure> {
-    let client = client(args, |config| (config.endpoints, config.max_attempts) = (vec![endpoint.to_owned()], 1))?;
+    let client = client_with(args, |config| (config.endpoints, config.max_attempts) = (vec![endpoint.to_owned()], 1))?;
     let clock = Env::real().clock;
     let start = clock.now();
-    client.buckets(args.timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+    client.buckets(args.timeout).await.map_err(Failure::from_read_error)?;
     Ok(u64::try_from(clock.now().since(start).as_micros()).unwrap_or(u64::MAX))
 }

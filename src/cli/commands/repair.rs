@@ -1,17 +1,14 @@
 //! `quorate repair`: runs anti-entropy repair on demand and follows its progress.
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
 use comfy_table::Cell;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::{NodeResponse, TargetNodes};
 use crate::cli::support::output::{
-    Exit, Failure, OutputStyle, confirm, json, note, print, shorten_error, size, state_cell, table,
+    Failure, OutputStyle, confirm, note, print_as, progress_bar, shorten_error, size, state_cell, table,
 };
 use crate::client::Client;
 use crate::kv::admin::layouts::OperationView;
@@ -78,7 +75,11 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
         return Err(Failure::from_write_error(error));
     }
     let env = Env::real();
-    let bar = progress_bar();
+    let bar = progress_bar("compared");
+    if bar.is_hidden() {
+        note("comparing replicas");
+    }
+
     let mut watched: Vec<TrackedRepair<'_>> = Vec::new();
     let mut reported = BTreeSet::new();
     for ((node, client), started_at) in clients.iter().zip(started) {
@@ -111,10 +112,7 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
     }
     bar.finish_and_clear();
     let responses: Vec<NodeResponse<OperationView>> = watched.into_iter().map(TrackedRepair::into_response).collect();
-    match targets.admin.connection.output {
-        Some(Format::Json) => print(&json(&responses)?)?,
-        _ => print(render(&responses, OutputStyle::stdout()).as_bytes())?,
-    }
+    print_as(targets.admin.connection.output, &responses, |_, paint| render(&responses, paint))?;
     let describe_failure = |one: &NodeResponse<OperationView>| {
         let reason = match &one.body {
             Some(operation) if operation.state == "done" => return None,
@@ -127,7 +125,7 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
     if problems.is_empty() {
         Ok(())
     } else {
-        Err(Failure::new(Exit::Failed, problems.join("; "), "check `quorate members`, then retry"))
+        Err(Failure::general(problems.join("; "), "check `quorate members`, then retry"))
     }
 }
 
@@ -183,19 +181,6 @@ impl<'a> TrackedRepair<'a> {
             Err(error) => NodeResponse::failure(&self.node, &error),
         }
     }
-}
-
-fn progress_bar() -> ProgressBar {
-    let target =
-        if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(None, target);
-    if let Ok(style) = ProgressStyle::with_template("compared [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
-        bar.set_style(style.progress_chars("=> "));
-    }
-    if bar.is_hidden() {
-        note("comparing replicas");
-    }
-    bar
 }
 
 fn render(responses: &[NodeResponse<OperationView>], paint: OutputStyle) -> String {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::cli::support::args::PairError;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 
 pub(super) const RESTORE: &str = "\
 Run this on every node with the same --as and --map, before starting any of them. The restored nodes form a new
@@ -55,14 +55,10 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     match (url, args.backup.clone().zip(args.member.clone())) {
         (None, None) => restore_directory(args),
         (Some(url), Some((backup, member))) => restore_backup(&url, &backup, &member, args).await,
-        (Some(_), None) => {
-            Err(Failure::new(Exit::Usage, "a backup's URL needs --name and --member", "`quorate backup list URL`"))
+        (Some(_), None) => Err(Failure::usage("a backup's URL needs --name and --member", "`quorate backup list URL`")),
+        (None, Some(_)) => {
+            Err(Failure::usage("--name and --member need a backup's URL", "give a directory as file:///PATH"))
         }
-        (None, Some(_)) => Err(Failure::new(
-            Exit::Usage,
-            "--name and --member need a backup's URL",
-            "give a directory as file:///PATH",
-        )),
     }
 }
 
@@ -79,11 +75,12 @@ async fn restore_backup(url: &str, backup: &str, member: &str, args: RestoreArgs
 #[cfg(not(feature = "backup"))]
 async fn restore_backup(_url: &str, backup: &str, _member: &str, _: RestoreArgs) -> Result<(), Failure> {
     let text = format!("cannot restore backup {backup}: this build has no `backup` feature");
-    Err(Failure::new(Exit::Failed, text, "use a build with the default features"))
+    Err(Failure::general(text, "use a build with the default features"))
 }
 
 #[cfg(feature = "rocksdb")]
 fn failure(error: crate::node::restore::RestoreError) -> Failure {
+    use crate::cli::support::output::Exit;
     use crate::node::restore::RestoreError;
 
     let (exit, next) = match &error {
@@ -117,7 +114,7 @@ fn restore_directory(args: RestoreArgs) -> Result<(), Failure> {
     note(&format!("reading {}", from.display()));
     let options = RestoreOptions { from, data_dir, name, moved };
     let restored = restore(&options).map_err(failure)?;
-    print(format!("{}\n", restored.cluster).as_bytes())?;
+    print(format!("{}\n", restored.cluster))?;
     let member = &restored.member;
     note(&format!(
         "restored node {} from snapshot {} into {}: {}",
@@ -143,5 +140,5 @@ fn restore_directory(args: RestoreArgs) -> Result<(), Failure> {
         data_dir.display(),
         requested.len()
     );
-    Err(Failure::new(Exit::Failed, text, "use a build with the default features"))
+    Err(Failure::general(text, "use a build with the default features"))
 }

@@ -36,7 +36,7 @@ pub(super) fn salvage(SalvageArgs { data_dir }: &SalvageArgs) -> Result<(), Fail
         note("Start the node. Keep the original files in store.damaged-N until you have verified your data.");
         return Ok(());
     };
-    print(format!("salvaged {} objects\n", counts.objects).as_bytes())?;
+    print(format!("salvaged {} objects\n", counts.objects))?;
     if let Some(refusal) = refusal {
         warn("warning:", &format!("an unknown number of writes was skipped: {refusal}"));
     }

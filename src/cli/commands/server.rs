@@ -16,7 +16,7 @@ use crate::cli::daemon::settings::{load, settings_failure};
 use crate::cli::daemon::startup::report_until_ready;
 use crate::cli::support::args::ServerArgs;
 use crate::cli::support::build_profile::{IS_UNOPTIMISED, UNOPTIMISED_WARNING};
-use crate::cli::support::output::{Exit, Failure, print};
+use crate::cli::support::output::{Failure, print};
 use crate::cli::support::signals::{Signals, listen_for};
 use crate::dynamo::cluster::JoinState;
 use crate::node::FaultHost;
@@ -74,7 +74,7 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
             Ok(())
         }
         name = process.signals.next() => {
-            Err(Failure::new(Exit::Failed, format!("received a second {name}: stopped immediately"), advice))
+            Err(Failure::general(format!("received a second {name}: stopped immediately"), advice))
         }
     }
 }
@@ -141,7 +141,7 @@ impl Process {
 /// Prints from a detached thread, because a closed or full stdout must not stop the node.
 fn print_in_background(line: String) {
     std::thread::spawn(move || {
-        if let Err(Failure { text: problem, .. }) = print(line.as_bytes()) {
+        if let Err(Failure { text: problem, .. }) = print(line) {
             warn!(problem, "cannot print the startup message to stdout");
         }
     });

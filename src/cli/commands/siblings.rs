@@ -10,14 +10,14 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
-use crate::cli::support::connect::client;
+use crate::cli::support::args::{ConnectionArgs, ObjectArgs};
+use crate::cli::support::connect::{client, client_with};
 use crate::cli::support::levels::{Effect, Levels};
 use crate::cli::support::object_io::{
     Writers, not_found, object_id, quoted_key, render_siblings, resolve_commands, seen_tag, show_explain, show_written,
     value_bytes,
 };
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, note, print, print_json};
 use crate::client::Client;
 use crate::kv::admin::{OwnerView, Owners};
 use crate::kv::inheritance::Inheritance;
@@ -109,9 +109,9 @@ pub(super) struct ResolveArgs {
 pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_read(args.r.or(args.consistency), false);
-    let client = levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits());
+    let client = levels.apply_to(&client(&args.connection)?.outwaiting_rate_limits());
     let options = levels.read_options(args.connection.timeout);
-    let seen = client.get(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
+    let seen = client.get(id.clone(), options).await.map_err(Failure::from_read_error)?;
     if seen.siblings.is_empty() {
         return Err(not_found(&id));
     }
@@ -124,10 +124,10 @@ pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
             ..Envelope::new(&id, seen.etag, &seen.siblings)
         };
         let written_by: Vec<_> = seen.siblings.iter().map(writer_of).collect();
-        return print(&json(&json!({ "object": envelope, "written_by": written_by, "seen": seen_tag(seen.etag) }))?);
+        return print_json(&json!({ "object": envelope, "written_by": written_by, "seen": seen_tag(seen.etag) }));
     }
     let wide = args.connection.output == Some(Format::Wide);
-    print(render_siblings(&seen, Some(&writers), OutputStyle::stdout(), wide).as_bytes())?;
+    print(render_siblings(&seen, Some(&writers), OutputStyle::stdout(), wide))?;
     match seen.siblings.len() {
         1 => note(&format!("{id} has one value: there is nothing to resolve")),
         count => note(&format!(
@@ -147,14 +147,14 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     // The read below may return siblings that the user never saw. Without `--seen` they would be overwritten.
     if args.seen.is_none() && (args.take.is_some() || args.value.is_some() || args.stdin.is_some()) {
         let text = "--seen is missing: it identifies the siblings you reviewed, so that newer writes are not lost";
-        return Err(Failure::new(Exit::Usage, text, format!("get the tag from:\n{}", siblings_command(&id))));
+        return Err(Failure::usage(text, format!("get the tag from:\n{}", siblings_command(&id))));
     }
     let given = match (&args.value, &args.stdin) {
         (Some(value), _) | (None, Some(value)) => Some(Value::from(value_bytes(value)?)),
         (None, None) => None,
     };
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
-    let client = levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits());
+    let client = levels.apply_to(&client(&args.connection)?.outwaiting_rate_limits());
     let effect = if args.delete { Effect::Removes } else { Effect::Stores };
     let seen = levels.read_before_write(&client, &id, effect, args.connection.timeout).await?.answer;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
@@ -171,7 +171,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         1 => {
             let text = format!("{id} has no siblings: there is nothing to resolve, and nothing was written");
             let next = format!("`quorate put {} {} VALUE` writes a value", id.bucket, quoted_key(&id));
-            return Err(Failure::new(Exit::Failed, text, next));
+            return Err(Failure::general(text, next));
         }
         _ => {}
     }
@@ -183,8 +183,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     let request = match (given, args.delete) {
         (Some(value), _) => {
             let defaults = client.bucket_defaults(id.bucket.clone(), args.connection.timeout).await;
-            let inherited =
-                Inheritance::of(&seen.siblings, defaults.map_err(|error| Failure::from_read_error(&error))?);
+            let inherited = Inheritance::of(&seen.siblings, defaults.map_err(Failure::from_read_error)?);
             let value = inherited.describe(Value { content_type: args.content_type.clone(), ..value });
             inherited.apply_expiry(WriteRequest::put(id.clone(), value).with_options(options))
         }
@@ -198,7 +197,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
         }
     };
 
-    let answer = client.submit(request).await.map_err(|error| Failure::from_write_error(&error))?;
+    let answer = client.submit(request).await.map_err(Failure::from_write_error)?;
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
@@ -218,7 +217,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
 fn keep_sibling(id: &ObjectId, seen: &ReadAnswer, take: usize, options: WriteOptions) -> Result<WriteRequest, Failure> {
     let Some(sibling) = take.checked_sub(1).and_then(|at| seen.siblings.get(at)) else {
         let text = format!("{id} has siblings 1 to {}, got {take}", seen.siblings.len());
-        return Err(Failure::new(Exit::Usage, text, format!("list the siblings:\n{}", siblings_command(id))));
+        return Err(Failure::usage(text, format!("list the siblings:\n{}", siblings_command(id))));
     };
 
     let is_permanent = sibling.value.is_some() && sibling.expires_at.is_none();
@@ -233,18 +232,14 @@ fn prompt_for_sibling(id: &ObjectId, seen: &ReadAnswer) -> Result<usize, Failure
     if !std::io::stdin().is_terminal() {
         let text =
             format!("cannot prompt for one of the {} siblings of {id}: stdin is not a terminal", seen.siblings.len());
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            format!("resolve them with one of:\n{}", resolve_commands(id, seen)),
-        ));
+        return Err(Failure::usage(text, format!("resolve them with one of:\n{}", resolve_commands(id, seen))));
     }
     note(render_siblings(seen, None, OutputStyle::stderr(), false).trim_end());
     note(&format!("Keep which sibling? [1-{}; anything else cancels]", seen.siblings.len()));
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
-    line.trim().parse().map_err(|_| Failure::new(Exit::Failed, "nothing was written", ""))
+    read.map_err(|error| Failure::general(format!("cannot read stdin: {error}"), ""))?;
+    line.trim().parse().map_err(|_| Failure::general("nothing was written", ""))
 }
 
 fn siblings_command(id: &ObjectId) -> String {
@@ -258,10 +253,7 @@ async fn fetch_writer_names(client: &Client, connection: &ConnectionArgs, id: &O
     let up = owners.into_iter().chain(fallbacks).filter(|node| node.state != "down" && !node.client.is_empty());
     let query = |node: OwnerView| async move {
         let url = connection.credentials.discovered_url(&connection.endpoints, &node.client);
-        let direct = crate::cli::support::connect::client(connection, |config| {
-            (config.endpoints, config.max_attempts) = (vec![url], 1)
-        })
-        .ok()?;
+        let direct = client_with(connection, |config| (config.endpoints, config.max_attempts) = (vec![url], 1)).ok()?;
         let reply = Env::real().timeout(ACTOR_LOOKUP_TIMEOUT, direct.owners(id)).await.ok()?.ok()?;
         Some((ActorId(u64::from_str_radix(&reply.actor, 16).ok()?), node.node))
     };

@@ -3,24 +3,24 @@
 use comfy_table::Cell;
 
 use super::layout::describe_blockers;
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{
-    Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
+    Failure, Format, OutputStyle, format_timestamp, print, print_json, shows_regions, state_cell, table,
 };
 use crate::kv::admin::archives::{ArchiveView, Stall};
 use crate::kv::admin::{ChangeView, Status};
 
 pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
-    let mut status = client.status_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
+    let mut status = client.status_with_degraded().await.map_err(Failure::from_read_error)?;
     match args.connection.output {
-        Some(Format::Json) => print(&json(&status)?),
+        Some(Format::Json) => print_json(&status),
         other => {
             mark_degraded(&mut status.view.members, &status.degraded);
             let wide = other == Some(Format::Wide);
-            print(render_with_archives(&status.view, &status.archives, wide, OutputStyle::stdout()).as_bytes())
+            print(render_with_archives(&status.view, &status.archives, wide, OutputStyle::stdout()))
         }
     }
 }

@@ -9,8 +9,7 @@ use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde_json::json;
 
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table, warn};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, note, print, print_json, table, warn};
 use crate::cli::support::staged_file::StagedFile;
 use crate::kv::wire::to_base64;
 use crate::platform::env::Env;
@@ -115,9 +114,8 @@ struct TokenFile {
 impl TokenFile {
     /// Returns the file's text and tokens.
     fn read(&self) -> Result<(String, Tokens), Failure> {
-        let failure = |error: FileError| {
-            Failure::new(Exit::Usage, error.to_string(), "--file is the nodes' node.access.tokens_file")
-        };
+        let failure =
+            |error: FileError| Failure::usage(error.to_string(), "--file is the nodes' node.access.tokens_file");
         let text = file::read(&self.path).map_err(failure)?;
         let tokens = Tokens::parse(&text).map_err(|error| failure(FileError::new(&self.path, error)))?;
         Ok((text, tokens))
@@ -174,7 +172,7 @@ fn expiry_after(lifetime: Duration) -> Result<Expiry, Failure> {
     }
 
     let text = "--expires-in must be at least 1s, and end by the year 9999";
-    Err(Failure::new(Exit::Usage, text, "leave it out for a token that never expires"))
+    Err(Failure::usage(text, "leave it out for a token that never expires"))
 }
 
 fn create(
@@ -185,25 +183,21 @@ fn create(
     expiry: Option<Expiry>,
 ) -> Result<(), Failure> {
     if grants.is_empty() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "a token needs a right",
-            "add --read, --write, --manage, --monitor or --admin",
-        ));
+        return Err(Failure::usage("a token needs a right", "add --read, --write, --manage, --monitor or --admin"));
     }
     let secret = generate_secret()?;
     let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
-        .map_err(|error| Failure::new(Exit::Usage, error.to_string(), "use a name such as `shop`"))?
+        .map_err(|error| Failure::usage(error.to_string(), "use a name such as `shop`"))?
         .with_max_rate(max_rate)
         .with_expiry(expiry);
     let staged = StagedFile::create(&file.path, FILE_MODE)?;
     let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
     if tokens.iter().any(|token| token.name == name) {
         let next = "choose another name, or first remove it with `quorate token revoke`";
-        return Err(Failure::new(Exit::Failed, format!("a token named {name} already exists"), next));
+        return Err(Failure::general(format!("a token named {name} already exists"), next));
     }
     // Printed first, so that a failure cannot leave a token whose secret is lost.
-    print(format!("{secret}\n").as_bytes())?;
+    print(format!("{secret}\n"))?;
     staged.commit(&format!("{text}{token}\n"))?;
     note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
     if let Some(expiry) = expiry {
@@ -215,7 +209,7 @@ fn create(
 fn generate_secret() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
-    filled.map_err(|_| Failure::new(Exit::Failed, "the system's random number generator failed", ""))?;
+    filled.map_err(|_| Failure::general("the system's random number generator failed", ""))?;
     Ok(format!("{SECRET_PREFIX}{}", to_base64(&bytes)))
 }
 
@@ -235,14 +229,14 @@ fn list(tokens: &Tokens, output: Option<Format>) -> Result<(), Failure> {
             }
             document
         };
-        return print(&json(&all.into_iter().map(document).collect::<Vec<_>>())?);
+        return print_json(&all.into_iter().map(document).collect::<Vec<_>>());
     }
     let row = |token: &Token| {
         let rate = token.max_rate.map(|rate| format!(" max_rate={rate}")).unwrap_or_default();
         let expiry = token.expiry.map(|expiry| format!(" expires={expiry}")).unwrap_or_default();
         vec![Cell::new(&token.name), Cell::new(rights(token).join(" ") + &rate + &expiry)]
     };
-    print(table(&["NAME", "RIGHTS"], all.into_iter().map(row).collect(), OutputStyle::stdout()).as_bytes())
+    print(table(&["NAME", "RIGHTS"], all.into_iter().map(row).collect(), OutputStyle::stdout()))
 }
 
 fn warn_of_expiry(token: &Token) {

@@ -2,10 +2,10 @@
 
 use comfy_table::Cell;
 
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{NodeResponse, report_unreachable, target_clients};
 use crate::cli::support::node_views;
-use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
+use crate::cli::support::output::{Failure, OutputStyle, print_as, table};
 use crate::kv::admin::{GcBlocker, TombstonesView};
 
 pub(super) const TOMBSTONES: &str = "\
@@ -22,10 +22,7 @@ Examples:
 pub(super) async fn tombstones(args: AdminArgs) -> Result<(), Failure> {
     let nodes = target_clients(&args).await?;
     let responses = node_views::query(&nodes, async |client| client.tombstones().await, |view| &view.node).await;
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&responses)?)?,
-        _ => print(render(&responses, OutputStyle::stdout()).as_bytes())?,
-    }
+    print_as(args.connection.output, &responses, |_, paint| render(&responses, paint))?;
     report_unreachable(&responses)
 }
 

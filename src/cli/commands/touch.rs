@@ -39,7 +39,7 @@ pub(super) async fn touch(args: TouchArgs) -> Result<(), Failure> {
     let id = object_id(&args.object)?;
     let levels = Levels::for_write(None, args.w, None, false);
     let timeout = args.connection.timeout;
-    let client = levels.apply_to(&client(&args.connection, |_| {})?);
+    let client = levels.apply_to(&client(&args.connection)?);
 
     // Like a removal, a touch that misses the value has no effect.
     let mut floor = None;

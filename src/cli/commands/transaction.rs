@@ -5,7 +5,7 @@ use clap::Args;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::value_bytes;
-use crate::cli::support::output::{Exit, Failure, json, print};
+use crate::cli::support::output::{Exit, Failure, print_json};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Outcome, TransactionRequest};
 use crate::protocol::types::Bucket;
@@ -33,15 +33,15 @@ pub(super) struct TransactionArgs {
 }
 
 pub(super) async fn transaction(args: TransactionArgs) -> Result<(), Failure> {
-    let usage = |text: String| Failure::new(Exit::Usage, text, "`quorate transaction --help` has an example");
+    let usage = |text: String| Failure::usage(text, "`quorate transaction --help` has an example");
     let bucket = Bucket::new(&args.bucket).map_err(|invalid| usage(invalid.to_string()))?;
     let request = TransactionRequest {
         idempotency_key: args.idempotency_key.map(Into::into),
         timeout: args.connection.timeout,
         ..TransactionDocument::parse(bucket, &value_bytes(&args.request)?).map_err(|error| usage(error.detail))?
     };
-    let answer = client(&args.connection, |_| {})?.transact(request).await.map_err(|error| failure(&error))?;
-    print(&json(&TransactionResults::from(answer))?)
+    let answer = client(&args.connection)?.transact(request).await.map_err(|error| failure(&error))?;
+    print_json(&TransactionResults::from(answer))
 }
 
 fn failure(error: &Error) -> Failure {

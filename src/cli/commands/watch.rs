@@ -8,11 +8,11 @@ use clap::Args;
 use serde::Serialize;
 
 use super::keys::escaped;
-use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
+use crate::cli::support::args::{ConnectionArgs, ObjectArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::{object_id, parse_bucket};
-use crate::cli::support::output::{Exit, Failure, print_if_open, warn};
+use crate::cli::support::output::{Failure, Format, print_if_open, warn};
 use crate::cli::support::staged_file::write_failure;
 use crate::kv::cache::is_outage;
 use crate::kv::streams::{change_pages, key_states};
@@ -79,13 +79,13 @@ pub(super) async fn watch(args: WatchArgs) -> Result<(), Failure> {
     } else {
         return watch_bucket(args).await;
     };
-    Err(Failure::new(Exit::Usage, text, next))
+    Err(Failure::usage(text, next))
 }
 
 async fn watch_key(args: WatchArgs) -> Result<(), Failure> {
     let id = object_id(&ObjectArgs { bucket: args.bucket, key: args.key })?;
     let levels = Levels::for_read(args.r, false);
-    let client = Arc::new(levels.apply_to(&client(&args.connection, |_| {})?.outwaiting_rate_limits()));
+    let client = Arc::new(levels.apply_to(&client(&args.connection)?.outwaiting_rate_limits()));
     let mut states = key_states(client, id.clone(), levels.read_options(args.connection.timeout));
     for printed in 0..if args.once { 1 } else { args.count.unwrap_or(u64::MAX) } {
         let change = Change::of_read(id.key.clone(), next_item(&mut states, printed > 0).await?, true);
@@ -109,7 +109,7 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
         ..default
     };
     let mut pages = change_pages(
-        Arc::new(client(&args.connection, |_| {})?.outwaiting_rate_limits()),
+        Arc::new(client(&args.connection)?.outwaiting_rate_limits()),
         parse_bucket(&args.bucket)?,
         options,
     );
@@ -142,7 +142,7 @@ async fn next_item<T>(stream: &mut Watch<Result<T, Error>>, outlasts_outages: bo
         let error = match stream.next().await {
             Some(Ok(item)) => return Ok(item),
             Some(Err(error)) => error,
-            None => return Err(Failure::new(Exit::Failed, "the watch cannot continue after an error", "run it again")),
+            None => return Err(Failure::general("the watch cannot continue after an error", "run it again")),
         };
         let failure = Failure::from_read_error(&error);
         let next = match error.reason() {
@@ -154,7 +154,7 @@ async fn next_item<T>(stream: &mut Watch<Result<T, Error>>, outlasts_outages: bo
             }
             _ => return Err(failure),
         };
-        return Err(Failure { next: next.to_owned(), ..failure });
+        return Err(failure.with_next(next));
     }
 }
 
@@ -178,8 +178,7 @@ fn json_line(document: &impl Serialize) -> String {
 
 fn load_cursor(path: &Path) -> Result<Option<ChangeCursor>, Failure> {
     let unusable = |cause: &dyn std::fmt::Display| {
-        Failure::new(
-            Exit::Usage,
+        Failure::usage(
             format!("cannot use the cursor file {}: {cause}", path.display()),
             "check its path and permissions",
         )

@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::{NodeResponse, TargetNodes, report_unreachable};
 use crate::cli::support::node_views;
 use crate::cli::support::output::{
-    Failure, OutputStyle, format_timestamp, json, note, print, shorten_error, size, state_cell, table,
+    Failure, Format, OutputStyle, format_timestamp, note, print_as, print_json, shorten_error, size, state_cell, table,
 };
 use crate::kv::admin::{ScrubView, WorkerCommand, WorkerView, WorkersView};
 use crate::platform::env::join::join_all;
@@ -84,10 +83,7 @@ pub(super) async fn workers(args: WorkersArgs) -> Result<(), Failure> {
 async fn show(targets: &TargetNodes) -> Result<(), Failure> {
     let clients = targets.clients().await?;
     let responses = node_views::query(&clients, async |client| client.workers().await, |view| &view.node).await;
-    match targets.admin.connection.output {
-        Some(Format::Json) => print(&json(&responses)?)?,
-        other => print(render(&responses, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?,
-    }
+    print_as(targets.admin.connection.output, &responses, |wide, paint| render(&responses, wide, paint))?;
     report_unreachable(&responses)
 }
 
@@ -204,7 +200,7 @@ async fn control_worker(args: ControlArgs, command: WorkerCommand) -> Result<(),
         });
     }
     if targets.admin.connection.output == Some(Format::Json) {
-        print(&json(&responses)?)?;
+        print_json(&responses)?;
     } else {
         for (node, worker) in responses.iter().filter_map(|response| Some((&response.node, response.body.as_ref()?))) {
             note(&format!("{node}: {}", outcome(worker, command)));

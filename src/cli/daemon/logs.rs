@@ -10,7 +10,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 use super::log_aliases;
 use crate::cli::config::{LogFormat, LogSettings, unknown_level_warning};
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 
 /// Handle for changing the log filter at runtime.
 pub(crate) struct Logs(Handle<EnvFilter, Registry>);
@@ -40,7 +40,7 @@ impl Logs {
         tracing_subscriber::registry()
             .with(layers)
             .try_init()
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}"), ""))?;
+            .map_err(|error| Failure::general(format!("cannot initialize logging: {error}"), ""))?;
         // The variables may be meant for all programs on the machine, so they must not stop a node.
         problem.inspect(|problem| warn!(%problem, "not exporting traces"));
         for ignored in variables.ignored {
@@ -70,7 +70,7 @@ fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::builder().parse(format!("{fallback}{}", log_aliases::resolve(filter))).map_err(|error| {
         let text =
             format!("node.log.filter: must be a log level or a list of per-module levels, got {filter:?}: {error}");
-        Failure::new(Exit::Usage, text, "--set node.log.filter=info,quorate::dynamo=debug")
+        Failure::usage(text, "--set node.log.filter=info,quorate::dynamo=debug")
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::open_files;
 use crate::cli::config::{ResolvedSettings, Settings};
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::node::{Builder, ConfigError, FaultHost, Node, StartError};
 use crate::platform::storage::StorageError;
 use crate::server::http::AdminToken;
@@ -59,9 +59,10 @@ impl RunningNode {
 
     /// Drains in-flight requests, flushes storage and writes the clean-shutdown marker.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
-        self.node.stop(self.settings.shutdown_timeout).await.map_err(|error| {
-            Failure::new(Exit::Failed, format!("unclean shutdown: {error}"), self.unclean_stop_advice())
-        })
+        self.node
+            .stop(self.settings.shutdown_timeout)
+            .await
+            .map_err(|error| Failure::general(format!("unclean shutdown: {error}"), self.unclean_stop_advice()))
     }
 
     pub(crate) fn unclean_stop_advice(&self) -> &'static str {
@@ -91,7 +92,7 @@ fn listen_failure(address: &str, problem: &str, settings: &Settings) -> Failure 
         _ => ("node.peer_listen", "--peer-listen"),
     };
     let next = format!("choose another address with {flag} (or --base-port)");
-    Failure::new(Exit::Failed, format!("cannot listen on {address} ({key}): {problem}"), next)
+    Failure::general(format!("cannot listen on {address} ({key}): {problem}"), next)
 }
 
 /// Returns advice for a store that cannot be opened.
@@ -114,12 +115,10 @@ const fn storage_error_advice(problem: &StorageError) -> &'static str {
 
 fn start_failure(error: &StartError, settings: &Settings) -> Failure {
     match error {
-        StartError::Config(_) => {
-            Failure::new(Exit::Usage, error.to_string(), "`quorate config default` documents every setting")
-        }
+        StartError::Config(_) => Failure::usage(error.to_string(), "`quorate config default` documents every setting"),
         StartError::Storage(problem) => {
             let text = format!("the data directory {} cannot be used: {problem}", settings.data_dir.display());
-            Failure::new(Exit::Failed, text, storage_error_advice(problem))
+            Failure::general(text, storage_error_advice(problem))
         }
         StartError::Listen { address, problem } => listen_failure(address, problem, settings),
     }

@@ -2,7 +2,7 @@
 
 use crate::cli::config::{Settings, SettingsError};
 use crate::cli::support::args::ServerArgs;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 
 pub(crate) fn load(args: &ServerArgs) -> Result<Settings, Failure> {
     // The default of `node.storage.open_files` follows the raised limit.
@@ -14,5 +14,5 @@ pub(crate) fn load(args: &ServerArgs) -> Result<Settings, Failure> {
 
 pub(crate) fn settings_failure(error: SettingsError) -> Failure {
     let next = "`quorate config default` documents every setting; `quorate server --help` lists the flags";
-    Failure::new(Exit::Usage, error.to_string(), next)
+    Failure::usage(error.to_string(), next)
 }

@@ -3,26 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 use super::credentials::CredentialArgs;
+use super::output::Format;
 use crate::cli::config;
 use crate::cli::lab::spec::{RoundTrips, Topology};
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Condition, InvalidVersion, Lifetime};
 use crate::node::SampleRate;
 use crate::protocol::quorum::Level;
-
-/// Output format of a command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Format {
-    /// Human-readable table.
-    Table,
-    /// Table with additional columns.
-    Wide,
-    /// Machine-readable JSON.
-    Json,
-}
 
 /// Client URL of a node with the default configuration.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";

@@ -25,7 +25,15 @@ pub(crate) struct RoutingArgs {
 }
 
 /// Builds a client that uses only the given endpoints, after `adjust` has modified its configuration.
-pub(crate) fn client(connection: &ConnectionArgs, adjust: impl FnOnce(&mut ClientConfig)) -> Result<Client, Failure> {
+pub(crate) fn client(connection: &ConnectionArgs) -> Result<Client, Failure> {
+    client_with(connection, |_| {})
+}
+
+/// Like [`client`], with a configuration that `adjust` has changed.
+pub(crate) fn client_with(
+    connection: &ConnectionArgs,
+    adjust: impl FnOnce(&mut ClientConfig),
+) -> Result<Client, Failure> {
     routed_client(connection, RoutingArgs { no_routing: true }, adjust)
 }
 
@@ -49,7 +57,7 @@ pub(crate) fn routed_client(
             }
             ClientBuildError::Client(_) => "--endpoint http://127.0.0.1:7400",
         };
-        Failure::new(Exit::Usage, error.to_string(), next)
+        Failure::usage(error.to_string(), next)
     })
 }
 
@@ -58,10 +66,10 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
     let admin = admin_urls(args);
     let token = admin_token(args)?;
     let has_address = !admin.is_empty();
-    let client = client(&args.connection, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
+    let client = client_with(&args.connection, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
     if !has_address {
         let text = "cannot derive the admin address from an endpoint that has a path or no port";
-        return Err(Failure::new(Exit::Usage, text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
+        return Err(Failure::usage(text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
     }
     Ok(client)
 }
@@ -107,7 +115,7 @@ pub(crate) async fn target_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
 pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Client)>, Failure> {
     let fetched = admin_client(args)?.status_with_degraded().await;
     let WithDegraded { view: Status { cluster, members, .. }, admin_addresses, .. } =
-        fetched.map_err(|error| Failure::from_read_error(&error))?;
+        fetched.map_err(Failure::from_read_error)?;
     let given = if args.admin.is_empty() { &args.connection.endpoints } else { &args.admin };
     let credentials = &args.connection.credentials;
     let identify = async |url: &String| {
@@ -137,7 +145,9 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
 
 fn client_of(args: &AdminArgs, admin_url: Option<String>) -> Result<Client, Failure> {
     let token = admin_token(args)?;
-    client(&args.connection, |config| (config.admin_endpoints, config.admin_token) = (Vec::from_iter(admin_url), token))
+    client_with(&args.connection, |config| {
+        (config.admin_endpoints, config.admin_token) = (Vec::from_iter(admin_url), token)
+    })
 }
 
 /// The nodes that an admin command applies to.
@@ -199,7 +209,7 @@ pub(crate) fn report_unreachable<T>(responses: &[NodeResponse<T>]) -> Result<(),
     let silent: Vec<_> = responses.iter().filter_map(|one| Some((&one.node, one.unreached.as_ref()?))).collect();
     silent.iter().for_each(|(node, reason)| warn("note:", &format!("cannot query {node}: {reason}")));
     if silent.len() == responses.len() {
-        Err(Failure::new(Exit::Failed, "no node could be queried", "`quorate members` shows which nodes are up"))
+        Err(Failure::general("no node could be queried", "`quorate members` shows which nodes are up"))
     } else {
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::output::{Exit, Failure};
+use super::output::Failure;
 use super::text_file;
 use crate::platform::security::file::printable_name;
 use crate::platform::security::tokens::SECRET_PREFIX;
@@ -47,5 +47,5 @@ pub(crate) fn unreadable_token(flag: &str, path: &Path, error: &std::io::Error) 
     } else {
         format!("{flag}: {} cannot be read: {error}", printable_name(path))
     };
-    Failure::new(Exit::Usage, text, format!("save the token in a file, and pass its name to {flag}"))
+    Failure::usage(text, format!("save the token in a file, and pass its name to {flag}"))
 }

@@ -78,7 +78,7 @@ impl Levels {
             Ok(defaults) => Ok(ContextRead::new(defaults.r, self.w.unwrap_or(defaults.w)).r.is_some()),
             // A client that may only write has no read to agree with.
             Err(error) if error.code == ErrorCode::Unauthorized => Ok(false),
-            Err(error) => Err(Failure::from_read_error(&error)),
+            Err(error) => Err(Failure::from_read_error(error)),
         }
     }
 

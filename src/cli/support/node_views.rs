@@ -2,9 +2,8 @@
 
 use serde::Serialize;
 
-use super::args::Format;
 use super::connect::{NodeResponse, report_unreachable};
-use super::output::{Failure, json, print};
+use super::output::{Failure, Format, print, print_json};
 use crate::client::Client;
 use crate::kv::Error;
 use crate::platform::env::join::join_all;
@@ -30,9 +29,9 @@ pub(crate) fn show<T: Serialize>(
 ) -> Result<(), Failure> {
     let views: Vec<_> = responses.iter().filter_map(|response| response.body.as_ref()).collect();
     match format {
-        Some(Format::Json) => print(&json(&responses)?)?,
+        Some(Format::Json) => print_json(&responses)?,
         _ if views.is_empty() => {}
-        _ => print(render(&views, format == Some(Format::Wide)).as_bytes())?,
+        _ => print(render(&views, format == Some(Format::Wide)))?,
     }
     report_unreachable(responses)
 }

@@ -6,8 +6,8 @@ use std::io::Read;
 use comfy_table::Cell;
 use serde_json::json;
 
-use super::args::{Format, ObjectArgs};
-use super::output::{Exit, Failure, OutputStyle, explain_table, json, note, print, size, table};
+use super::args::ObjectArgs;
+use super::output::{Exit, Failure, Format, OutputStyle, explain_table, note, print_json, size, table};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::{ETag, ReadAnswer, SiblingView, WriteAnswer, date};
@@ -32,18 +32,17 @@ pub(crate) async fn show_explain(client: &Client, id: &ObjectId, explain: &Expla
 }
 
 pub(crate) fn parse_bucket(name: &str) -> Result<Bucket, Failure> {
-    Bucket::new(name).map_err(|error| Failure::new(Exit::Usage, error.to_string(), BUCKET_NAME_ADVICE))
+    Bucket::new(name).map_err(|error| Failure::usage(error.to_string(), BUCKET_NAME_ADVICE))
 }
 
 pub(crate) fn object_id(object: &ObjectArgs) -> Result<ObjectId, Failure> {
-    let usage = |text: String, next: &str| Failure::new(Exit::Usage, text, next);
     let (bucket, key) = match &object.key {
         Some(key) => (object.bucket.as_str(), key.as_str()),
         None => (object.bucket.split_once('/'))
-            .ok_or_else(|| usage("the key is missing".into(), "give BUCKET KEY, or BUCKET/KEY"))?,
+            .ok_or_else(|| Failure::usage("the key is missing", "give BUCKET KEY, or BUCKET/KEY"))?,
     };
     let bucket = parse_bucket(bucket)?;
-    let key = Key::new(key.to_owned()).map_err(|error| usage(error.to_string(), "another key"))?;
+    let key = Key::new(key.to_owned()).map_err(|error| Failure::usage(error.to_string(), "another key"))?;
     Ok(ObjectId::new(bucket, key))
 }
 
@@ -59,9 +58,9 @@ pub(crate) fn value_bytes(given: &str) -> Result<Vec<u8>, Failure> {
     }
     let mut bytes = Vec::new();
     let read = std::io::stdin().lock().take(MAX_STDIN_BYTES + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
+    read.map_err(|error| Failure::general(format!("cannot read stdin: {error}"), ""))?;
     if bytes.len() as u64 > MAX_STDIN_BYTES {
-        return Err(Failure::new(Exit::Usage, format!("stdin has more than {MAX_STDIN_BYTES} bytes"), ""));
+        return Err(Failure::usage(format!("stdin has more than {MAX_STDIN_BYTES} bytes"), ""));
     }
     Ok(bytes)
 }
@@ -83,10 +82,10 @@ pub(crate) fn show_written(
         ));
     }
     match output {
-        Some(Format::Json) => print(&json(&json!({
+        Some(Format::Json) => print_json(&json!({
             "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "etag": answer.etag.to_string(),
             "context": answer.context, "siblings": answer.sibling_count, "write": counted, "explain": answer.explain,
-        }))?),
+        })),
         _ => {
             note(&format!(
                 "done: {} of {} replicas acknowledged, {} required",

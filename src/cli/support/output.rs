@@ -1,9 +1,12 @@
 //! Command output: data on stdout, diagnostics on stderr, exit codes, and a suggested next step for each error.
 
+use std::borrow::Borrow;
 use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
 
+use clap::ValueEnum;
 use comfy_table::Cell;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use tracing_appender::non_blocking::NonBlocking;
 
@@ -17,6 +20,17 @@ use crate::protocol::types::escape;
 use crate::protocol::types::sync::Mutex;
 
 static STDERR_QUEUE: Mutex<Option<NonBlocking>> = Mutex::new(None);
+
+/// Output format of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable table.
+    Table,
+    /// Table with additional columns.
+    Wide,
+    /// Machine-readable JSON.
+    Json,
+}
 
 /// Exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,14 +67,31 @@ impl Failure {
         Self { exit, text: text.into(), next: next.into() }
     }
 
+    /// Creates a failure that has no exit code of its own.
+    pub(crate) fn general(text: impl Into<String>, next: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, text, next)
+    }
+
+    /// Creates the failure for invalid arguments or configuration.
+    pub(crate) fn usage(text: impl Into<String>, next: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, text, next)
+    }
+
+    /// Replaces the suggested next step.
+    pub(crate) fn with_next(self, next: impl Into<String>) -> Self {
+        Self { next: next.into(), ..self }
+    }
+
     /// Converts the error of a read. Reads have no effect, so the outcome is never reported as unknown.
-    pub(crate) fn from_read_error(error: &Error) -> Self {
-        let failure = Self::from_write_error(&Error { outcome: Outcome::NotApplied, ..error.clone() });
+    pub(crate) fn from_read_error(error: impl Borrow<Error>) -> Self {
+        let error = error.borrow();
+        let failure = Self::from_write_error(Error { outcome: Outcome::NotApplied, ..error.clone() });
         Self { text: describe_error(error), ..failure }
     }
 
     /// Converts the error of a write, and states whether the write may have been applied.
-    pub(crate) fn from_write_error(error: &Error) -> Self {
+    pub(crate) fn from_write_error(error: impl Borrow<Error>) -> Self {
+        let error = error.borrow();
         let exit = match error.code {
             // Checked first, because scripts take every other exit code to mean "not applied".
             _ if error.outcome == Outcome::Unknown => Exit::Unknown,
@@ -218,8 +249,8 @@ pub(crate) fn shorten_error(error: &str) -> String {
 }
 
 /// Writes to stdout. A closed pipe, as with `| head`, is not an error.
-pub(crate) fn print(bytes: &[u8]) -> Result<(), Failure> {
-    print_if_open(bytes).map(|_| ())
+pub(crate) fn print(bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
+    print_if_open(bytes.as_ref()).map(|_| ())
 }
 
 /// Writes to stdout. Returns `false` if the pipe is closed, so that streaming commands can stop.
@@ -233,7 +264,7 @@ pub(crate) fn print_if_open(bytes: &[u8]) -> Result<bool, Failure> {
     match written.and_then(|()| stdout.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot write to stdout: {error}"), "")),
+        Err(error) => Err(Failure::general(format!("cannot write to stdout: {error}"), "")),
     }
 }
 
@@ -243,15 +274,15 @@ pub(crate) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let not_confirmed =
-        || Failure::new(Exit::Usage, format!("confirmation required: {question}"), "run the command again with --yes");
+        || Failure::usage(format!("confirmation required: {question}"), "run the command again with --yes");
     if !std::io::stdin().is_terminal() {
         return Err(not_confirmed());
     }
     note(&format!("{question} [y/N]"));
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
-    if matches!(line.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Failed, "cancelled", "")) }
+    read.map_err(|error| Failure::general(format!("cannot read stdin: {error}"), ""))?;
+    if matches!(line.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Failure::general("cancelled", "")) }
 }
 
 /// Prints a message to stderr, wrapped to the terminal width.
@@ -286,12 +317,32 @@ pub(crate) fn set_stderr_queue(queue: Option<NonBlocking>) {
     *STDERR_QUEUE.lock() = queue;
 }
 
-/// Serializes a value as pretty-printed JSON with a trailing newline.
-pub(crate) fn json(document: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    let mut text = serde_json::to_vec_pretty(document)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot encode the output as JSON: {error}"), ""))?;
-    text.push(b'\n');
-    Ok(text)
+/// Prints a value as indented JSON with a trailing newline.
+pub(crate) fn print_json(document: &impl Serialize) -> Result<(), Failure> {
+    let text = serde_json::to_string_pretty(document)
+        .map_err(|error| Failure::general(format!("cannot encode the output as JSON: {error}"), ""))?;
+    print(text + "\n")
+}
+
+/// Prints `document` as JSON, or else the text of `render`, whose flag asks for the wide form.
+pub(crate) fn print_as(
+    format: Option<Format>,
+    document: &impl Serialize,
+    render: impl FnOnce(bool, OutputStyle) -> String,
+) -> Result<(), Failure> {
+    match format {
+        Some(Format::Json) => print_json(document),
+        _ => print(render(format == Some(Format::Wide), OutputStyle::stdout())),
+    }
+}
+
+/// Creates the progress bar of an operation, which is hidden unless stderr is a terminal.
+pub(crate) fn progress_bar(label: impl Into<String>) -> ProgressBar {
+    let target =
+        if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let style = ProgressStyle::with_template("{prefix} [{bar:40}] {pos}/{len} {elapsed} {wide_msg}");
+    let style = style.expect("the template is valid").progress_chars("=> ");
+    ProgressBar::with_draw_target(None, target).with_style(style).with_prefix(label.into())
 }
 
 /// Returns the display name of a replica's result, or `-` for none.
@@ -410,20 +461,20 @@ mod tests {
             (ErrorCode::Internal, Outcome::Unknown, Exit::Unknown),
         ];
         for (code, outcome, exit) in cases {
-            assert_eq!(Failure::from_write_error(&Error::new(code, outcome, "")).exit, exit, "{code:?} {outcome:?}");
+            assert_eq!(Failure::from_write_error(Error::new(code, outcome, "")).exit, exit, "{code:?} {outcome:?}");
         }
         let after = Error::new(ErrorCode::QuorumUnavailable, Outcome::Unknown, "2 of 3 are up; nothing was sent");
         let Failure { text, next, .. } = Failure::from_write_error(&after);
         assert!(text.ends_with("; nothing was sent (outcome unknown: an earlier attempt may have been applied)"));
         assert!(next.contains("quorate get"), "{next}");
-        let lost = Failure::from_read_error(&Error::new(ErrorCode::Unreachable, Outcome::Unknown, "reset"));
+        let lost = Failure::from_read_error(Error::new(ErrorCode::Unreachable, Outcome::Unknown, "reset"));
         assert_eq!((lost.exit, lost.text.as_str()), (Exit::Failed, "unreachable: reset"));
     }
 
     #[test]
     fn every_error_names_what_to_do_next() {
         for code in ErrorCode::ALL {
-            let failure = Failure::from_read_error(&Error::refused(code, ""));
+            let failure = Failure::from_read_error(Error::refused(code, ""));
             assert!(!failure.next.is_empty(), "{code:?}");
         }
         assert!(next_step(ErrorCode::Unauthorized).contains("--admin-token-file"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::output::{Exit, Failure, note};
+use super::output::{Failure, note};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketView, Owners, Precondition};
@@ -35,7 +35,7 @@ pub(crate) async fn create(client: &Client, command: &str, settings: &Value) -> 
         }
     }
     let text = format!("all 256 names for temporary {command} buckets are in use");
-    Err(Failure::new(Exit::Failed, text, "find those of earlier runs with `quorate bucket list` and delete them"))
+    Err(Failure::general(text, "find those of earlier runs with `quorate bucket list` and delete them"))
 }
 
 /// Deletes a bucket, or tells the user how to.
@@ -50,7 +50,7 @@ pub(crate) async fn delete(client: &Client, bucket: &Bucket) {
 /// Returns the owners and fallbacks of an arbitrary key in `bucket`.
 pub(crate) async fn owners(client: &Client, bucket: &Bucket) -> Result<Owners, Failure> {
     let object = ObjectId::new(bucket.clone(), Key::new("any").expect("the key is valid"));
-    client.owners(&object).await.map_err(|error| Failure::from_read_error(&error))
+    client.owners(&object).await.map_err(Failure::from_read_error)
 }
 
 pub(crate) fn down_nodes(owners: &Owners) -> impl Iterator<Item = &String> {

@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::output::{Exit, Failure};
+use super::output::Failure;
 
 /// Shutdown signals: SIGTERM, SIGINT and, for interactive commands, SIGHUP.
 pub(crate) struct Signals {
@@ -44,7 +44,7 @@ impl Signals {
 }
 
 pub(crate) fn listen_for(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install a signal handler: {error}"), ""))
+    signal(kind).map_err(|error| Failure::general(format!("cannot install a signal handler: {error}"), ""))
 }
 
 /// Returns whether this process ignores a signal, as its parent can arrange.

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use super::output::{Exit, Failure};
+use super::output::Failure;
 
 /// The next version of a file, staged as `NAME.lock`. While it exists, other commands cannot change the file.
 pub(crate) struct StagedFile {
@@ -24,7 +24,7 @@ impl StagedFile {
             Ok(file) => Ok(Self { target, staged, file, committed: false }),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 let next = format!("retry, or remove {} if no other command is running", staged.display());
-                Err(Failure::new(Exit::Failed, format!("another command is changing {}", path.display()), next))
+                Err(Failure::general(format!("another command is changing {}", path.display()), next))
             }
             Err(error) => Err(write_failure(path, &error)),
         }
@@ -60,9 +60,5 @@ impl Drop for StagedFile {
 }
 
 pub(crate) fn write_failure(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(
-        Exit::Failed,
-        format!("cannot write {}: {error}", path.display()),
-        "check the directory and its permissions",
-    )
+    Failure::general(format!("cannot write {}: {error}", path.display()), "check the directory and its permissions")
 }

@@ -7,9 +7,9 @@ use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
 use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, SnapshotName, Uploader};
 use crate::cli::commands::snapshot::watch;
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
-use crate::cli::support::output::{Exit, Failure, json, note, print, size, warn};
+use crate::cli::support::output::{Failure, Format, note, print, print_json, size, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{SnapshotRequest, SnapshotView};
@@ -93,7 +93,7 @@ async fn check_access(client: &Client) -> Result<(), Failure> {
         Err(error) if error.code == ErrorCode::Unauthorized => {
             let next = "the files come through the client port, so set --token-file or QUORATE_TOKEN_FILE to a token \
                 from `quorate token create backup --admin --read '*'`";
-            Err(Failure { next: next.to_owned(), ..Failure::from_read_error(&error) })
+            Err(Failure::from_read_error(&error).with_next(next))
         }
         Err(error) if error.code != ErrorCode::NotKnown => Err(BackupError::Cluster(error).into()),
         _ => Ok(()),
@@ -105,7 +105,7 @@ async fn take_snapshot(client: &Client, name: SnapshotName) -> Result<SnapshotVi
     let ended = watch(client, &started.map_err(BackupError::Cluster)?.id).await?;
     ended.snapshot.ok_or_else(|| {
         let text = format!("cannot take the backup's snapshot: {}", ended.error.unwrap_or(ended.state));
-        Failure::new(Exit::Failed, text, "check `quorate status`, then run the command again")
+        Failure::general(text, "check `quorate status`, then run the command again")
     })
 }
 
@@ -123,14 +123,14 @@ async fn remove_snapshots(client: &Client, unwanted: impl Fn(SnapshotName, &Snap
 fn report(name: &str, manifest: &Manifest, uploaded: u64, output: Option<Format>) -> Result<(), Failure> {
     let bytes: u64 = manifest.parts.iter().map(|part| part.bytes()).sum();
     match output {
-        Some(Format::Json) => print(&json(&serde_json::json!({
+        Some(Format::Json) => print_json(&serde_json::json!({
             "name": name,
             "began": manifest.snapshot.began,
             "bytes": bytes,
             "uploaded_bytes": uploaded,
             "absent": absent_names(manifest),
-        }))?)?,
-        _ => print(format!("{name}\n").as_bytes())?,
+        }))?,
+        _ => print(format!("{name}\n"))?,
     }
     note(&format!("{} parts, {} in total, {} of it uploaded", manifest.parts.len(), size(bytes), size(uploaded)));
     warn_of_absent(manifest);

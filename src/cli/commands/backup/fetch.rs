@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::DEFAULT_RETRY;
 use super::progress::with_progress;
 use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, download};
-use crate::cli::support::output::{Exit, Failure, size};
+use crate::cli::support::output::{Failure, size};
 
 /// Fails if the disk of an existing directory has no room for `bytes`.
 pub(super) fn check_space(directory: &Path, bytes: u64) -> Result<(), Failure> {
@@ -13,7 +13,7 @@ pub(super) fn check_space(directory: &Path, bytes: u64) -> Result<(), Failure> {
         Ok(free) if free < bytes => {
             let text =
                 format!("the download needs {}, but {} has {} free", size(bytes), directory.display(), size(free));
-            Err(Failure::new(Exit::Failed, text, "set TMPDIR to a directory on a larger disk"))
+            Err(Failure::general(text, "set TMPDIR to a directory on a larger disk"))
         }
         _ => Ok(()),
     }

@@ -25,8 +25,8 @@ pub(super) struct ForgetArgs {
 
 pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let forgotten = client(&args.connection, |_| {})?.forget_archive(&bucket, args.connection.timeout).await;
-    forgotten.map_err(|error| Failure::from_read_error(&error))?;
+    let forgotten = client(&args.connection)?.forget_archive(&bucket, args.connection.timeout).await;
+    forgotten.map_err(Failure::from_read_error)?;
     note(&format!("the cluster no longer expects restore points of {bucket}"));
     Ok(())
 }

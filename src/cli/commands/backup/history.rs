@@ -12,9 +12,8 @@ use super::progress::with_progress;
 use crate::cli::backup::archive::{ArchiveError, Catalog, EventKind, KeyHistory, Moment, Period, Timeline};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::support::args::Format;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, print, table, warn};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, print, print_json, table, warn};
 use crate::kv::wire::date::rfc3339;
 use crate::node::open_scratch_storage;
 use crate::platform::storage::StorageError;
@@ -83,7 +82,7 @@ pub(super) async fn history(args: HistoryArgs) -> Result<(), Failure> {
     }
 
     if args.output == Some(Format::Json) {
-        return print(&json(&serde_json::json!({ "changes": changes }))?);
+        return print_json(&serde_json::json!({ "changes": changes }));
     }
     if changes.is_empty() {
         let text = format!("the archive of {bucket} has no change of the key {:?}", args.key);
@@ -92,7 +91,7 @@ pub(super) async fn history(args: HistoryArgs) -> Result<(), Failure> {
     let header = ["TIME", "CHANGE", "EXPIRES", "VALUE", "CLUSTER"];
     let columns = header.len() - usize::from(!shows_cluster);
     let rows = changes.iter().map(|change| change.cells().into_iter().take(columns).collect()).collect();
-    print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())
+    print(table(&header[..columns], rows, OutputStyle::stdout()))
 }
 
 /// Returns the key's changes in the archive of one cluster.

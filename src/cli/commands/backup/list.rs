@@ -10,8 +10,9 @@ use serde::Serialize;
 use super::{RepositoryArgs, absent_names};
 use crate::cli::backup::archive::{ArchiveError, Catalog, Chain};
 use crate::cli::backup::{BackupError, Manifest, Record, Repository, Stored};
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, json, print, size, state_cell, table, warn};
+use crate::cli::support::output::{
+    Failure, Format, OutputStyle, format_timestamp, print, print_json, size, state_cell, table, warn,
+};
 use crate::kv::wire::date::rfc3339;
 
 pub(super) const HELP: &str = "\
@@ -101,7 +102,7 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
     let archives = stream::iter(&chains).map(|chain| ListedChain::read(&repository, chain)).buffered(CONCURRENT_CHAINS);
     let archives: Vec<_> = archives.collect().await;
     if args.output == Some(Format::Json) {
-        return print(&json(&serde_json::json!({ "backups": backups, "archives": archives }))?);
+        return print_json(&serde_json::json!({ "backups": backups, "archives": archives }));
     }
     if backups.is_empty() && archives.is_empty() {
         return print(b"There are no backups: `quorate backup create` makes one.\n");
@@ -111,7 +112,7 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
         print_backups(&backups, is_wide)?;
     }
     if !archives.is_empty() {
-        print(if backups.is_empty() { b"" } else { b"\n" })?;
+        print(if backups.is_empty() { "" } else { "\n" })?;
         print_archives(&archives, is_wide)?;
     }
     Ok(())
@@ -121,7 +122,7 @@ fn print_backups(backups: &[Listed<'_>], is_wide: bool) -> Result<(), Failure> {
     let header = ["BACKUP", "BEGAN", "STATE", "BYTES", "ABSENT", "CLUSTER", "BUCKETS"];
     let columns = if is_wide { header.len() } else { 5 };
     let rows = backups.iter().map(|backup| backup.cells().into_iter().take(columns).collect()).collect();
-    print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())?;
+    print(table(&header[..columns], rows, OutputStyle::stdout()))?;
     for backup in backups {
         backup.problem.iter().for_each(|problem| warn("note:", &format!("{}: {problem}", backup.name)));
     }
@@ -222,5 +223,5 @@ fn print_archives(chains: &[ListedChain], is_wide: bool) -> Result<(), Failure> 
         }
         problem.iter().for_each(|problem| warn("note:", problem));
     }
-    print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())
+    print(table(&header[..columns], rows, OutputStyle::stdout()))
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::backup::{Manifest, Repository};
-use crate::cli::support::output::{Exit, Failure, warn};
+use crate::cli::support::output::{Failure, warn};
 use crate::cli::support::signals::Signals;
 use crate::protocol::types::parse;
 pub(super) use fetch::fetch_member;
@@ -123,7 +123,7 @@ async fn until_signal<T>(command: impl Future<Output = Result<T, Failure>>) -> R
     tokio::select! {
         biased;
         result = command => result,
-        signal = signals.next() => Err(Failure::new(Exit::Failed, format!("stopped by {signal}"), "")),
+        signal = signals.next() => Err(Failure::general(format!("stopped by {signal}"), "")),
     }
 }
 

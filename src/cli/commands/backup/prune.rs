@@ -4,8 +4,7 @@ use clap::Args;
 
 use super::RepositoryArgs;
 use crate::cli::backup::{self, Pruned};
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Failure, confirm, json, note, print, size};
+use crate::cli::support::output::{Failure, Format, confirm, note, print_json, size};
 
 pub(super) const PRUNE: &str = "\
 Counts the backups of each cluster separately, and only those that are complete. Also deletes an unfinished backup once
@@ -59,7 +58,7 @@ pub(super) async fn delete(args: DeleteArgs) -> Result<(), Failure> {
 
 fn report(pruned: &Pruned, output: Option<Format>) -> Result<(), Failure> {
     if output == Some(Format::Json) {
-        return print(&json(pruned)?);
+        return print_json(pruned);
     }
     pruned.backups.iter().for_each(|name| note(&format!("deleted {name}")));
     pruned.abandoned.iter().for_each(|name| note(&format!("deleted an unfinished attempt at {name}")));

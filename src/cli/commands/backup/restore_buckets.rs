@@ -8,8 +8,7 @@ use super::restore_args::RestoreArgs;
 use super::target::Target;
 use crate::cli::backup::archive::Point;
 use crate::cli::commands::import::Totals;
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, json, note, print, warn};
+use crate::cli::support::output::{Exit, Failure, Format, note, print_json, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::BucketView;
@@ -128,7 +127,7 @@ pub(super) async fn restore_all(
     }
     let names: Vec<_> = failed.failures.keys().map(Bucket::as_str).collect();
     if args.admin.connection.output == Some(Format::Json) {
-        print(&json(&serde_json::json!({ "buckets": reports, "failed": names }))?)?;
+        print_json(&serde_json::json!({ "buckets": reports, "failed": names }))?;
     }
     if let Some(first) = failed.failures.values().next() {
         let text = format!("the restore failed for the buckets [{}]", names.join(", "));
@@ -138,7 +137,7 @@ pub(super) async fn restore_all(
         let next = format!(
             "correct the causes named above, such as a limit that `quorate bucket set` can raise, then {again}"
         );
-        return Err(Failure::new(Exit::Failed, format!("{rejected} keys were rejected"), next));
+        return Err(Failure::general(format!("{rejected} keys were rejected"), next));
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Target<'_> {
     /// Returns the bucket's settings, unless they or its data keep it from having the original's mode.
     async fn view(&self) -> Result<BucketView, Failure> {
         let Self { client, bucket, original: Original { bucket: source, .. } } = self;
-        let view = self.fetch_view().await.map_err(|error| Failure::from_read_error(&error))?;
+        let view = self.fetch_view().await.map_err(Failure::from_read_error)?;
         // A new mode would change or hide the keys that the bucket already has.
         if view.kind() != Some(self.original.kind) && (view.configured || has_keys(client, bucket, "", TIMEOUT).await?)
         {
@@ -124,7 +124,7 @@ impl Target<'_> {
             details.only_listed_regions || details.view.regions.values().any(|count| *count == 0)
         });
         // Only the operator can say where such a bucket may be, unless there is no choice.
-        let details = client.bucket_details(bucket, TIMEOUT).await.map_err(|error| Failure::from_read_error(&error))?;
+        let details = client.bucket_details(bucket, TIMEOUT).await.map_err(Failure::from_read_error)?;
         let may_move = !excludes_region || details.placement.is_some_and(|placement| placement.replicas.len() == 1);
         let created = match create(settings.clone()).await {
             Err(error)

@@ -21,10 +21,10 @@ use crate::cli::backup::archive::{ArchiveError, Catalog, Moment, Period, Timelin
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::commands::import::{Limits, Progress};
-use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, confirm, note, print, warn};
+use crate::cli::support::output::{Exit, Failure, Format, confirm, note, print, warn};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::wire::date::rfc3339;
@@ -90,13 +90,13 @@ pub(super) struct UndoArgs {
 
 pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
     if args.from > args.to {
-        return Err(Failure::new(Exit::Usage, "--from is after --to", "swap the two times"));
+        return Err(Failure::usage("--from is after --to", "swap the two times"));
     }
     let period = Period { from: args.from, to: args.to };
     let undo = Undo { period, only_deleted: args.only_deleted, accepts_gaps: args.accept_gap };
     let env = Env::real();
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
 
     let repository = args.repository.open().await?;
     let catalog = own_chains(&repository, &client, &bucket, &args).await?;
@@ -146,7 +146,7 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
         let to = covering.min_by_key(|point| point.ends).map(|point| point_json(&point));
         let last_line =
             serde_json::json!({ "totals": totals, "plan": plan, "dry_run": args.dry_run, "from": from, "to": to });
-        print(format!("{last_line}\n").as_bytes())?;
+        print(format!("{last_line}\n"))?;
     }
     check_result(&totals, &plan)
 }
@@ -207,7 +207,7 @@ fn purge_failure(unplaced: UnplacedPurge, period: Period) -> Failure {
         UnplacedPurge::AtStart(_) => {
             Failure::new(Exit::NotFound, unplaced.to_string(), format!("{next}; or add --accept-gap"))
         }
-        UnplacedPurge::AtEnd(_) => Failure::new(Exit::Usage, unplaced.to_string(), next),
+        UnplacedPurge::AtEnd(_) => Failure::usage(unplaced.to_string(), next),
     }
 }
 
@@ -237,7 +237,7 @@ fn approve(plan: &Plan, args: &UndoArgs) -> Result<(), Failure> {
 fn check_result(totals: &BTreeMap<Action, u64>, plan: &Plan) -> Result<(), Failure> {
     if let Some(count) = totals.get(&Action::Failed) {
         let next = "correct the causes named above, then run the command again";
-        return Err(Failure::new(Exit::Failed, format!("{count} keys cannot be reverted"), next));
+        return Err(Failure::general(format!("{count} keys cannot be reverted"), next));
     }
 
     let (Some(count), Some(wider)) = (totals.get(&Action::Unproven), plan.proving_period) else { return Ok(()) };

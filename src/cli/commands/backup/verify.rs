@@ -8,8 +8,7 @@ use super::{RepositoryArgs, absent_names, warn_of_absent};
 use crate::cli::backup::archive::{self, ArchiveError, Catalog, Omitted};
 use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, check_spares, download, verify_part};
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, json, print, size};
+use crate::cli::support::output::{Exit, Failure, Format, print, print_json, size};
 use crate::protocol::types::escape;
 
 pub(super) const HELP: &str = "\
@@ -78,21 +77,21 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
         if !archives.is_empty() {
             document["archives"] = serde_json::json!(archives);
         }
-        print(&json(&document)?)?;
+        print_json(&document)?;
     } else {
-        print(backup.iter().chain(&archives).map(Verdict::text).collect::<String>().as_bytes())?;
+        print(backup.iter().chain(&archives).map(Verdict::text).collect::<String>())?;
     }
     if let Some(Verdict { name: Some(name), intact: false, .. }) = backup {
         let next =
             "delete any changed object from the store, because later backups would share it, and create a new backup";
-        return Err(Failure::new(Exit::Failed, format!("backup {name} is damaged"), next));
+        return Err(Failure::general(format!("backup {name} is damaged"), next));
     }
     if !is_intact && archives.iter().all(|verdict| verdict.intact || verdict.is_partial) {
         let next = "nothing is damaged; protect those keys with `quorate backup create`";
-        return Err(Failure::new(Exit::Failed, "an archive lacks some keys", next));
+        return Err(Failure::general("an archive lacks some keys", next));
     }
     let next = "put the original back, or delete the damaged segment and restart the follower to begin a new chain";
-    if is_intact { Ok(()) } else { Err(Failure::new(Exit::Failed, "an archive is damaged", next)) }
+    if is_intact { Ok(()) } else { Err(Failure::general("an archive is damaged", next)) }
 }
 
 async fn verify_archives(repository: &Repository) -> Result<Vec<Verdict>, Failure> {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::args::BenchArgs;
 use super::results::Op;
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
@@ -47,9 +47,9 @@ impl BenchBucket {
     }
 
     async fn named(client: &Client, name: &str) -> Result<Self, Failure> {
-        let name = Bucket::new(name).map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))?;
+        let name = Bucket::new(name).map_err(|error| Failure::usage(error.to_string(), ""))?;
         let settings = client.bucket(&name, scratch_bucket::TIMEOUT).await;
-        Ok(Self { name, settings: settings.map_err(|error| Failure::from_read_error(&error))?, ttl: None })
+        Ok(Self { name, settings: settings.map_err(Failure::from_read_error)?, ttl: None })
     }
 
     /// Returns the type of the run's writes.
@@ -66,7 +66,7 @@ impl BenchBucket {
             Some(BucketKind::Mergeable(DataType::Counter)) => true,
             Some(BucketKind::Mergeable(data_type)) => {
                 let text = format!("the benchmark sends puts or increments, and {name} has mode={}", data_type.name());
-                return Err(Failure::new(Exit::Usage, text, "name a bucket with mode=counter, or leave --bucket out"));
+                return Err(Failure::usage(text, "name a bucket with mode=counter, or leave --bucket out"));
             }
             Some(BucketKind::LastWriteWins | BucketKind::Linearizable) | None => settings.blind_writes != "reject",
         };
@@ -75,7 +75,7 @@ impl BenchBucket {
         }
         let text = format!("the benchmark's blind writes would pile up as siblings in {name}, or be rejected");
         let next = format!("`quorate bucket set {name} blind_writes=overwrite`, or leave --bucket out");
-        Err(Failure::new(Exit::Usage, text, next))
+        Err(Failure::usage(text, next))
     }
 
     pub(super) async fn close(&self, client: &Client, args: &BenchArgs) {

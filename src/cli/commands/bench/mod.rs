@@ -22,9 +22,8 @@ pub(super) use args::{BENCH, BenchArgs};
 
 use crate::cli::daemon::open_files;
 use crate::cli::lab::load::RequestMix;
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, micros, note, print};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, micros, note, print, print_json};
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
 use crate::kv::{Kv, Lifetime, ReadOptions, WriteOptions, WriteRequest};
@@ -71,21 +70,21 @@ pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
     let done = tally.count(|end| end == BenchOutcome::Ok);
     let per_second = done as f64 / time.as_secs_f64().max(f64::EPSILON);
     match args.connection.output {
-        Some(Format::Json) => print(&json(&json!({
+        Some(Format::Json) => print_json(&json!({
             "n": settings.n, "r": r, "w": w, "distribution": args.distribution,
             "clients": args.clients, "rate": args.rate, "reads": args.reads, "keys": args.keys,
             "value_size": args.value_size, "seconds": time.as_secs_f64(), "per_second": per_second, "results": rows,
-        }))?)?,
+        }))?,
         _ => {
             let line = format!("{per_second:.0} successful requests per second over {:.1} s\n\n", time.as_secs_f64());
-            print((line + &render(&rows, OutputStyle::stdout())).as_bytes())?;
+            print(line + &render(&rows, OutputStyle::stdout()))?;
         }
     }
     if let Some(rate) = args.rate {
         note_backlog(rate, time, tally.count(|_| true));
     }
     match done {
-        0 => Err(Failure::new(Exit::Failed, "no request succeeded", "check `quorate status`")),
+        0 => Err(Failure::general("no request succeeded", "check `quorate status`")),
         _ => Ok(()),
     }
 }
@@ -169,17 +168,17 @@ async fn run_benchmark(
         progress.set_message(format!("writing {} keys", args.keys));
         let filled = tokio::select! {
             biased;
-            name = signals.next() => return Err(Failure::new(Exit::Failed, format!("received {name} before anything was measured"), "")),
+            name = signals.next() => return Err(Failure::general(format!("received {name} before anything was measured"), "")),
             filled = preload_keys(&plan, env) => filled,
         };
         if filled != BenchOutcome::Ok {
             let text = "cannot preload the keys for the read workload";
-            return Err(Failure::new(Exit::Failed, text, "check `quorate status`"));
+            return Err(Failure::general(text, "check `quorate status`"));
         }
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from).clamp(1, MAX_THREADS).min(plan.clients);
     let run = Arc::new(BenchRun::new(env, threads));
-    let start_failure = |error| Failure::new(Exit::Failed, format!("cannot start threads: {error}"), "");
+    let start_failure = |error| Failure::general(format!("cannot start threads: {error}"), "");
     let running = start(&plan, &run).map_err(start_failure)?;
     progress.set_message("warming up");
     let mut stopped = tokio::select! {
@@ -215,7 +214,7 @@ async fn run_benchmark(
     progress.finish_and_clear();
     match ended.await {
         Ok(Ok(())) => Ok((all, time)),
-        _ => Err(Failure::new(Exit::Failed, "a load generator thread panicked", "")),
+        _ => Err(Failure::general("a load generator thread panicked", "")),
     }
 }
 

@@ -12,7 +12,7 @@ use tokio_util::either::Either;
 
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::credentials::CredentialArgs;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::client::Client;
 use crate::client::builder::authorization;
 use crate::platform::security::tls::identity::{client_config, server_name};
@@ -63,7 +63,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn new(endpoint: &str, credentials: &CredentialArgs) -> Result<Self, Failure> {
-        let usage = |problem: &dyn std::fmt::Display| Failure::new(Exit::Usage, problem.to_string(), "");
+        let usage = |problem: &dyn std::fmt::Display| Failure::usage(problem.to_string(), "");
         let url = Url::parse(&credentials.url(endpoint)).map_err(|error| usage(&error))?;
         let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
         let tls = match (url.scheme(), &credentials.ca_file) {

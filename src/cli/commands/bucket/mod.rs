@@ -18,10 +18,9 @@ use serde_json::{Value, json};
 
 use super::index::BucketIndexes;
 use crate::cli::config;
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
+use crate::cli::support::output::{Failure, Format, confirm, note, print, print_as, print_json, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions};
@@ -99,11 +98,11 @@ fn change_failure(error: &Error) -> Failure {
         ErrorCode::BadParameter => "`quorate bucket set --help` lists the valid settings",
         _ => return failure,
     };
-    Failure { next: next.into(), ..failure }
+    failure.with_next(next)
 }
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
     let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
     let listed = match client.bucket_statistics(timeout).await {
         // The node runs an older release.
@@ -117,7 +116,7 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
         }
         listed => listed,
     };
-    let listed = listed.map_err(|error| Failure::from_read_error(&error))?;
+    let listed = listed.map_err(Failure::from_read_error)?;
     if !listed.incomplete.is_empty() {
         note(&format!("note: unconfigured buckets stored only on {} may be missing", listed.incomplete.join(", ")));
     }
@@ -127,19 +126,13 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
             listed.uncounted.join(", ")
         ));
     }
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&listed)?),
-        other => print(render_bucket_table(&listed, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    print_as(args.connection.output, &listed, |wide, paint| render_bucket_table(&listed, wide, paint))
 }
 
 async fn show(args: ShowArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
-    let details = client
-        .bucket_details(&bucket, args.connection.timeout)
-        .await
-        .map_err(|error| Failure::from_read_error(&error))?;
+    let client = client(&args.connection)?;
+    let details = client.bucket_details(&bucket, args.connection.timeout).await.map_err(Failure::from_read_error)?;
     if !details.view.configured {
         note(&format!("{bucket} is not configured: it has the cluster's defaults"));
     }
@@ -150,11 +143,8 @@ async fn show(args: ShowArgs) -> Result<(), Failure> {
 
 async fn set(args: SetArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
-    let before = client
-        .bucket_details(&bucket, args.connection.timeout)
-        .await
-        .map_err(|error| Failure::from_read_error(&error))?;
+    let client = client(&args.connection)?;
+    let before = client.bucket_details(&bucket, args.connection.timeout).await.map_err(Failure::from_read_error)?;
     let done = if before.view.configured { "changed" } else { "created" };
     let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
@@ -252,7 +242,7 @@ async fn report_progress(client: &Client, bucket: &Bucket) -> Infallible {
 
 async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
     let what = if purge { "all data in" } else { "the settings and all data of" };
     confirm(&format!("{what} bucket {bucket} will be permanently deleted on every node. Continue?"), args.yes)?;
 
@@ -275,7 +265,7 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
         warn("warning:", "writes through a member that has missed this will become stranded keys");
     }
     match args.connection.output {
-        Some(Format::Json) => print(&json(&after)?),
+        Some(Format::Json) => print_json(&after),
         _ => Ok(()),
     }
 }
@@ -292,14 +282,14 @@ fn report_change(view: &BucketView, done: &str) {
 
 fn print_bucket(details: &BucketDetails, indexes: &[String], format: Option<Format>) -> Result<(), Failure> {
     match format {
-        Some(Format::Json) => print(&json(details)?),
-        _ => print(render_bucket(details, indexes).as_bytes()),
+        Some(Format::Json) => print_json(details),
+        _ => print(render_bucket(details, indexes)),
     }
 }
 
 /// Builds the request body by applying `NAME=VALUE` settings to the bucket's current configuration.
 fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, Failure> {
-    let usage = |text: String| Failure::new(Exit::Usage, text, "`quorate bucket set --help` lists the valid settings");
+    let usage = |text: String| Failure::usage(text, "`quorate bucket set --help` lists the valid settings");
     let mut document = before.own_settings();
     for setting in settings {
         let (name, text) = setting
@@ -351,6 +341,7 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::support::output::Exit;
 
     pub(super) fn view() -> BucketView {
         BucketView {

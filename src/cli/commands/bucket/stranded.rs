@@ -9,7 +9,7 @@ use crate::cli::commands::export::LineWriter;
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, confirm, note, warn};
+use crate::cli::support::output::{Failure, confirm, note, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::platform::env::Pages;
@@ -17,7 +17,7 @@ use crate::protocol::types::Bucket;
 
 pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
     let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
     if args.discard {
         // A node knows that it has sent the keys, but not that the export has reached a file.
@@ -25,7 +25,7 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
         confirm(&question, args.yes)?;
         let next = format!("`quorate bucket stranded {}` exports the keys that remain", quoted(&args.bucket));
         let discarded = client.discard_stranded_keys(&bucket, timeout).await;
-        discarded.map_err(|error| Failure { next, ..Failure::from_write_error(&error) })?;
+        discarded.map_err(|error| Failure::from_write_error(&error).with_next(next))?;
         note(&format!("{bucket}: no stranded keys remain on the members that are up"));
         return Ok(());
     }
@@ -38,11 +38,8 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
 }
 
 async fn export(client: &Client, bucket: &Bucket, timeout: Duration, writer: &mut LineWriter) -> Result<(), Failure> {
-    let malformed = || Failure::new(Exit::Failed, "the node sent a malformed key", "retry through another node");
-    let failed = |error| Failure {
-        next: "check `quorate status`, then export again".into(),
-        ..Failure::from_read_error(&error)
-    };
+    let malformed = || Failure::general("the node sent a malformed key", "retry through another node");
+    let failed = |error| Failure::from_read_error(&error).with_next("check `quorate status`, then export again");
 
     let mut silent = BTreeSet::new();
     let mut count = 0;

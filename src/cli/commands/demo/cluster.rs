@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
@@ -32,7 +32,7 @@ pub(super) struct DemoCluster {
 impl DemoCluster {
     /// Allocates ports and a directory, without starting any node.
     pub(super) fn plan(env: Env) -> Result<Self, Failure> {
-        let failure = |error: std::io::Error| Failure::new(Exit::Failed, format!("no free ports: {error}"), "");
+        let failure = |error: std::io::Error| Failure::general(format!("no free ports: {error}"), "");
         // Keep all ports bound until every node has its own, so that none is allocated twice.
         let mut members = Vec::new();
         let mut held = Vec::new();
@@ -74,8 +74,7 @@ impl DemoCluster {
     /// Starts a node as a child process.
     pub(super) fn start(&mut self, node: usize) -> Result<(), Failure> {
         let name = self.members[node].name;
-        let fail =
-            |what: &str, error: std::io::Error| Failure::new(Exit::Failed, format!("{name}: {what}: {error}"), "");
+        let fail = |what: &str, error: std::io::Error| Failure::general(format!("{name}: {what}: {error}"), "");
         let directory = self.directory(node);
         std::fs::create_dir_all(&directory).map_err(|error| fail("cannot create its directory", error))?;
         let log = File::options().create(true).append(true).open(directory.join("log"));
@@ -141,10 +140,10 @@ impl DemoCluster {
             }
             let name = self.members[node].name;
             if let Some(Ok(Some(status))) = self.members[node].process.as_mut().map(Child::try_wait) {
-                return Err(Failure::new(Exit::Failed, format!("{name} exited unexpectedly: {status}"), ""));
+                return Err(Failure::general(format!("{name} exited unexpectedly: {status}"), ""));
             }
             if !deadline.pause(Duration::from_millis(10)).await {
-                return Err(Failure::new(Exit::Failed, format!("{name} was not ready within {READY_TIMEOUT:?}"), ""));
+                return Err(Failure::general(format!("{name} was not ready within {READY_TIMEOUT:?}"), ""));
             }
         }
     }

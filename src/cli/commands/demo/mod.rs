@@ -8,7 +8,7 @@ mod walkthrough;
 
 use crate::cli::daemon::running::has_durable_storage;
 use crate::cli::support::args::DemoArgs;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, print};
+use crate::cli::support::output::{Failure, OutputStyle, print};
 use crate::cli::support::signals::Signals;
 use crate::platform::env::Env;
 use cluster::DemoCluster;
@@ -17,7 +17,7 @@ use walkthrough::Walkthrough;
 pub(super) async fn demo(args: DemoArgs) -> Result<(), Failure> {
     if !has_durable_storage() {
         let text = "the demo restarts a node and needs durable storage, which this build does not have";
-        return Err(Failure::new(Exit::Failed, text, "cargo build --release (with the rocksdb feature)"));
+        return Err(Failure::general(text, "cargo build --release (with the rocksdb feature)"));
     }
     let env = Env::real();
     let began = env.clock.now();
@@ -25,7 +25,7 @@ pub(super) async fn demo(args: DemoArgs) -> Result<(), Failure> {
     let mut cluster = DemoCluster::plan(env.clone())?;
     let result = tokio::select! {
         biased;
-        name = signals.next() => return Err(Failure::new(Exit::Failed, format!("{name}: the demo was stopped"), "")),
+        name = signals.next() => return Err(Failure::general(format!("{name}: the demo was stopped"), "")),
         result = Walkthrough::new(&mut cluster, env.clone())?.run() => result,
     };
     if let Err(failure) = result {
@@ -42,5 +42,5 @@ pub(super) async fn demo(args: DemoArgs) -> Result<(), Failure> {
         text += "The nodes are stopped and their data removed.\n\nNext:\n  quorate dev      a cluster to talk to with \
                  curl; docs/tutorial.md has examples\n";
     }
-    print(text.as_bytes())
+    print(text)
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::cluster::DemoCluster;
 use crate::cli::commands::status::render;
 use crate::cli::support::build_profile::IS_UNOPTIMISED;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, explain_table, print};
+use crate::cli::support::output::{Failure, OutputStyle, explain_table, print};
 use crate::client::{Client, ClientConfig};
 use crate::kv::admin::Status;
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope};
@@ -98,8 +98,7 @@ pub(super) struct Walkthrough<'a> {
 impl<'a> Walkthrough<'a> {
     pub(super) fn new(cluster: &'a mut DemoCluster, env: Env) -> Result<Self, Failure> {
         let http = crate::client::builder::plain_http_builder().no_proxy().timeout(Duration::from_secs(10)).build();
-        let http =
-            http.map_err(|error| Failure::new(Exit::Failed, format!("cannot create an HTTP client: {error}"), ""))?;
+        let http = http.map_err(|error| Failure::general(format!("cannot create an HTTP client: {error}"), ""))?;
         Ok(Self { cluster, http, env, paint: OutputStyle::stdout(), chapter: 0 })
     }
 
@@ -153,7 +152,7 @@ impl<'a> Walkthrough<'a> {
                     WriteOptions { timeout: Duration::from_secs(5), ..WriteOptions::default() },
                 )
                 .await;
-            written.map(|_| ()).map_err(|error| Failure::from_write_error(&error))
+            written.map(|_| ()).map_err(Failure::from_write_error)
         });
         let count = count.await?;
         let seconds = self.env.clock.now().since(began).as_secs_f64();
@@ -243,15 +242,11 @@ impl<'a> Walkthrough<'a> {
         clients.truncate(2);
         let count = self.each_town("reading", &clients, |client, id, value| async move {
             let options = ReadOptions { timeout: Duration::from_secs(5), ..ReadOptions::default() };
-            let found = client.get(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
+            let found = client.get(id.clone(), options).await.map_err(Failure::from_read_error)?;
             let same =
                 matches!(&found.siblings[..], [one] if one.value.as_ref().is_some_and(|found| found.bytes == value));
             let changed = format!("{id}") == TOWN;
-            if same || changed {
-                Ok(())
-            } else {
-                Err(Failure::new(Exit::Failed, format!("{id} is not what was written"), ""))
-            }
+            if same || changed { Ok(()) } else { Err(Failure::general(format!("{id} is not what was written"), "")) }
         });
         let count = count.await?;
         let total = towns().count();
@@ -357,7 +352,7 @@ impl<'a> Walkthrough<'a> {
             Client::new(ClientConfig::new(urls(first)), self.env.clone()).map(|client| client.without_routing())
         };
         let clients: Result<Vec<Client>, _> = (0..nodes).map(client).collect();
-        clients.map_err(|error| Failure::new(Exit::Failed, error.to_string(), ""))
+        clients.map_err(|error| Failure::general(error.to_string(), ""))
     }
 
     /// Runs an operation for every town concurrently and returns the number completed.
@@ -371,14 +366,14 @@ impl<'a> Walkthrough<'a> {
         F: Future<Output = Result<(), Failure>>,
     {
         let style = ProgressStyle::with_template("  {prefix} {bar:40} {pos}/{len}  {rate}  {elapsed}");
-        let style = style.map_err(|error| Failure::new(Exit::Failed, error.to_string(), ""))?;
+        let style = style.map_err(|error| Failure::general(error.to_string(), ""))?;
         let rate = |state: &ProgressState, text: &mut dyn std::fmt::Write| {
             // Writing to memory cannot fail.
             let _ = write!(text, "{:.0}/s", state.per_sec());
         };
         let style = style.with_key("rate", rate);
         let bar = ProgressBar::new(towns().count() as u64).with_style(style).with_prefix(verb);
-        let bucket = Bucket::new("cities").map_err(|error| Failure::new(Exit::Failed, error.to_string(), ""))?;
+        let bucket = Bucket::new("cities").map_err(|error| Failure::general(error.to_string(), ""))?;
         let jobs = towns().zip(clients.iter().cycle()).filter_map(|((key, value), client)| {
             let id = ObjectId::new(bucket.clone(), Key::new(key.as_bytes().to_vec()).ok()?);
             Some(operation(client.clone(), id, value))
@@ -415,7 +410,7 @@ impl<'a> Walkthrough<'a> {
             request = request.body(body.clone());
         }
         self.print_command(&format!("{curl} '{url}'"))?;
-        let failed = |error: reqwest::Error| Failure::new(Exit::Failed, format!("{url}: {error}"), "");
+        let failed = |error: reqwest::Error| Failure::general(format!("{url}: {error}"), "");
         let response = request.send().await.map_err(failed)?;
         let status = response.status().as_u16();
         let headers = response.headers().clone();
@@ -440,8 +435,7 @@ impl<'a> Walkthrough<'a> {
 
     fn envelope(&self, answer: &DemoResponse) -> Result<Envelope, Failure> {
         serde_json::from_slice(answer.body.as_bytes()).map_err(|error| {
-            Failure::new(
-                Exit::Failed,
+            Failure::general(
                 format!("response with status {} is not a valid envelope ({error}): {}", answer.status, answer.body),
                 "",
             )
@@ -451,20 +445,13 @@ impl<'a> Walkthrough<'a> {
     /// Sends an admin API request to gamma.
     async fn admin(&self, method: Method, path: &str, body: Option<&'static str>) -> Result<Json, Failure> {
         let url = format!("{}/admin/{path}", self.cluster.admin_url(2));
-        let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("{url}: {error}"), "");
         let request = self.http.request(method, &url).body(body.unwrap_or_default());
-        let answer = request.header("content-type", "application/json").send().await.map_err(|error| failed(&error))?;
-        let body = answer.bytes().await.map_err(|error| failed(&error))?;
-        serde_json::from_slice(&body).map_err(|error| failed(&error))
+        fetch_json(request.header("content-type", "application/json"), &url).await
     }
 
     async fn status(&self, node: usize) -> Result<Status, Failure> {
-        let failed =
-            |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("cannot fetch the status: {error}"), "");
         let url = format!("{}/admin/status", self.cluster.admin_url(node));
-        let answer = self.http.get(url).send().await.map_err(|error| failed(&error))?;
-        let body = answer.bytes().await.map_err(|error| failed(&error))?;
-        serde_json::from_slice(&body).map_err(|error| failed(&error))
+        fetch_json(self.http.get(url), "cannot fetch the status").await
     }
 
     /// Polls alpha and beta until both report a status that satisfies the predicate.
@@ -478,8 +465,7 @@ impl<'a> Walkthrough<'a> {
             }
             if !deadline.pause(POLL_INTERVAL).await {
                 let shown = render(&alpha, false, self.paint);
-                return Err(Failure::new(
-                    Exit::Failed,
+                return Err(Failure::general(
                     format!("timed out after {WAIT_TIMEOUT:?} waiting until {what}\n{shown}"),
                     "",
                 ));
@@ -489,11 +475,11 @@ impl<'a> Walkthrough<'a> {
 
     fn print_heading(&mut self, title: &str) -> Result<(), Failure> {
         self.chapter += 1;
-        print(format!("\n{}\n", self.paint.bold(&format!("{}. {title}", self.chapter))).as_bytes())
+        print(format!("\n{}\n", self.paint.bold(&format!("{}. {title}", self.chapter))))
     }
 
     fn print_text(&self, text: &str) -> Result<(), Failure> {
-        print(format!("  {text}\n").as_bytes())
+        print(format!("  {text}\n"))
     }
 
     fn print_command(&self, command: &str) -> Result<(), Failure> {
@@ -506,11 +492,22 @@ impl<'a> Walkthrough<'a> {
             return self.print_text(&format!("{} {seen}", self.paint.green("ok")));
         }
         let text = format!("step {} gave an unexpected result: {seen}", self.chapter);
-        Err(Failure::new(Exit::Failed, text, "please report it with the lines above"))
+        Err(Failure::general(text, "please report it with the lines above"))
     }
 }
 
 /// Returns a JSON string's contents, or an empty string for any other value.
 fn text(json: &Json) -> String {
     json.as_str().unwrap_or_default().to_owned()
+}
+
+/// Sends a request and decodes the response. An error's message begins with `subject`.
+async fn fetch_json<T: serde::de::DeserializeOwned>(
+    request: reqwest::RequestBuilder,
+    subject: &str,
+) -> Result<T, Failure> {
+    let failed = |error: &dyn std::fmt::Display| Failure::general(format!("{subject}: {error}"), "");
+    let answer = request.send().await.map_err(|error| failed(&error))?;
+    let body = answer.bytes().await.map_err(|error| failed(&error))?;
+    serde_json::from_slice(&body).map_err(|error| failed(&error))
 }

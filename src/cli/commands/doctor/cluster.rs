@@ -76,7 +76,7 @@ async fn probe_endpoints(args: &AdminArgs) -> Vec<Endpoint> {
     let id = &ObjectId::new(bucket, key);
     let query = async |url: &String| {
         let connection = ConnectionArgs { endpoints: vec![url.clone()], ..args.connection.clone() };
-        let answers = match client(&connection, |_| {}) {
+        let answers = match client(&connection) {
             Err(failure) => Err(Finding::failed("endpoints", failure.text, failure.next)),
             Ok(client) => match client.owners(id).await {
                 Err(error) if error.code == ErrorCode::NotServing => {

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::support::args::{AdminArgs, Format, ServerArgs, parse_key_value};
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, print};
+use crate::cli::support::args::{AdminArgs, ServerArgs, parse_key_value};
+use crate::cli::support::output::{Failure, OutputStyle, print_as};
 use finding::{Finding, Verdict};
 
 pub(super) const DOCTOR: &str = "\
@@ -48,13 +48,10 @@ impl DoctorArgs {
 pub(super) async fn doctor(args: DoctorArgs) -> Result<(), Failure> {
     let mut findings = machine::run_checks(&args.server());
     findings.extend(cluster::run_checks(&args.admin).await);
-    match args.admin.connection.output {
-        Some(Format::Json) => print(&json(&findings)?)?,
-        _ => print(render(&findings, OutputStyle::stdout()).as_bytes())?,
-    }
+    print_as(args.admin.connection.output, &findings, |_, paint| render(&findings, paint))?;
     match findings.iter().filter(|finding| finding.verdict == Verdict::Failed).count() {
         0 => Ok(()),
-        failed => Err(Failure::new(Exit::Failed, format!("{failed} of {} checks failed", findings.len()), "")),
+        failed => Err(Failure::general(format!("{failed} of {} checks failed", findings.len()), "")),
     }
 }
 

@@ -25,11 +25,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
+use crate::cli::support::output::{Failure, Format, note, print_json, warn};
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;
 pub(super) use args::{IMPORT, ImportArgs};
@@ -91,7 +90,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     };
     let totals = progress.finish();
     match args.connection.output {
-        Some(Format::Json) => print(&output::json(&totals)?)?,
+        Some(Format::Json) => print_json(&totals)?,
         _ => note(&format!("{}: {totals}", args.bucket)),
     }
     if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.rejected > 0) {
@@ -105,11 +104,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     }
     result?;
     if totals.rejected > 0 {
-        return Err(Failure::new(
-            Exit::Failed,
-            "some rows were rejected",
-            "correct the lines above, then import again",
-        ));
+        return Err(Failure::general("some rows were rejected", "correct the lines above, then import again"));
     }
     Ok(())
 }
@@ -161,7 +156,7 @@ async fn load_file<'a>(
     let parsed = parser.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
     let name = if args.file.path.as_os_str() == "-" { "stdin".into() } else { args.file.path.to_string_lossy() };
     parsed.map_err(|error| {
-        Failure::new(Exit::Usage, format!("cannot read {name}: {error}"), "`quorate import --help` lists the options")
+        Failure::usage(format!("cannot read {name}: {error}"), "`quorate import --help` lists the options")
     })?;
     indexed
 }

@@ -6,7 +6,7 @@ use super::args::ImportArgs;
 use super::source::Limits;
 use crate::cli::commands::index::BucketIndexes;
 use crate::cli::export_format::{ExportedSettings, IndexDefinitions};
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
@@ -38,14 +38,14 @@ impl<'a> Target<'a> {
                 note("note: no node is reachable; checking the file against the default limits");
                 None
             }
-            Err(error) => return Err(Failure::from_read_error(&error)),
+            Err(error) => return Err(Failure::from_read_error(error)),
         };
         let target = Self { client, bucket, args, timeout, view };
         match target.limits().mergeable.map(|bucket| bucket.data_type) {
             Some(data_type @ (DataType::Counter | DataType::Set)) if !args.file.key.is_empty() => {
                 let text = format!("--key stores each row as an object, but {bucket} has mode={}", data_type.name());
                 let next = "omit --key to restore the output of `quorate export`, or use a bucket with mode=map";
-                Err(Failure::new(Exit::Usage, text, next))
+                Err(Failure::usage(text, next))
             }
             _ => Ok(target),
         }
@@ -85,7 +85,7 @@ impl<'a> Target<'a> {
             let next = format!(
                 "import into a new bucket, or as plain values after `quorate bucket set {bucket} mode=siblings`"
             );
-            return Err(Failure::new(Exit::Usage, text, next));
+            return Err(Failure::usage(text, next));
         }
         let mut document = document;
         if document.get("group_by").is_some() && has_keys(client, bucket, "", timeout).await? {
@@ -122,13 +122,13 @@ pub(crate) async fn has_keys(
         ListOptions { prefix: prefix.to_owned().into(), limit: 1, r: Level::Quorum, timeout, ..ListOptions::default() };
     let fetch = |cursor| client.list(bucket.clone(), ListOptions { cursor, ..options.clone() });
     let mut pages = Pages::new(None, fetch, |page| page.cursor.clone().map(Some));
-    while let Some(page) = pages.next().await.map_err(|error| Failure::from_read_error(&error))? {
+    while let Some(page) = pages.next().await.map_err(Failure::from_read_error)? {
         if !page.keys.is_empty() {
             return Ok(true);
         }
         if !page.gaps.is_empty() {
             let text = format!("cannot check that {bucket} is empty");
-            return Err(Failure::new(Exit::Failed, text, "retry when more nodes are up"));
+            return Err(Failure::general(text, "retry when more nodes are up"));
         }
     }
     Ok(false)

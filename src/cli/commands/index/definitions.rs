@@ -2,7 +2,7 @@
 
 use super::{BucketIndexes, predates_indexes};
 use crate::cli::export_format::IndexDefinitions;
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Failure, note};
 use crate::kv::{Error, IndexSpec, IndexStatus};
 use crate::protocol::types::escape;
 
@@ -37,6 +37,6 @@ impl BucketIndexes<'_> {
             }
         }
         let next = "the keys are not affected; correct the cause and use `quorate index create`, or pass --no-indexes";
-        if refusals.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Failed, refusals.join("\n"), next)) }
+        if refusals.is_empty() { Ok(()) } else { Err(Failure::general(refusals.join("\n"), next)) }
     }
 }

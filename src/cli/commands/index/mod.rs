@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use comfy_table::Cell;
 
-use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Failure, OutputStyle, json, note, print, size, state_cell, table};
+use crate::cli::support::output::{Failure, Format, OutputStyle, note, print, print_json, size, state_cell, table};
 use crate::client::Client;
 use crate::kv::index::unknown_index_error;
 use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, Kv};
@@ -31,16 +31,16 @@ pub(super) async fn index(IndexArgs { command }: IndexArgs) -> Result<(), Failur
     let target = command.target();
     let ConnectionArgs { timeout, output, .. } = target.connection;
     let bucket = parse_bucket(&target.bucket)?;
-    let client = client(&target.connection, |_| {})?.outwaiting_rate_limits();
+    let client = client(&target.connection)?.outwaiting_rate_limits();
     let indexes = BucketIndexes::new(&client, &bucket, timeout);
     match command {
         IndexCommand::Create(args) => create(&indexes, args).await,
         IndexCommand::List(_) => {
             let all = indexes.list().await.map_err(|error| read_failure(&error))?;
             match output {
-                Some(Format::Json) => print(&json(&serde_json::json!({ "indexes": all }))?),
+                Some(Format::Json) => print_json(&serde_json::json!({ "indexes": all })),
                 _ if all.is_empty() => print(b"No indexes found.\n"),
-                _ => print(index_table(&all).as_bytes()),
+                _ => print(index_table(&all)),
             }
         }
         IndexCommand::Show(args) => print_status(&indexes.status(&args.name).await?, output),
@@ -49,7 +49,7 @@ pub(super) async fn index(IndexArgs { command }: IndexArgs) -> Result<(), Failur
             dropped.map_err(|error| change_failure(&error))?;
             note(&format!("index {} of {bucket} dropped", args.name));
             match output {
-                Some(Format::Json) => print(&json(&serde_json::json!({ "dropped": args.name }))?),
+                Some(Format::Json) => print_json(&serde_json::json!({ "dropped": args.name })),
                 _ => Ok(()),
             }
         }
@@ -134,7 +134,7 @@ fn index_table(indexes: &[IndexStatus]) -> String {
 
 fn print_status(status: &IndexStatus, output: Option<Format>) -> Result<(), Failure> {
     if output == Some(Format::Json) {
-        return print(&json(status)?);
+        return print_json(status);
     }
     let row = |member: &IndexProgress| {
         let node = Cell::new(&member.node);
@@ -168,7 +168,7 @@ fn print_status(status: &IndexStatus, output: Option<Format>) -> Result<(), Fail
     let rows = status.members.iter().map(row).collect();
     let members =
         table(&["NODE", "STATE", "PROGRESS", "NOT INDEXED", "TRUNCATED", "SIZE"], rows, OutputStyle::stdout());
-    print(format!("{}\n{members}", index_table(std::slice::from_ref(status))).as_bytes())
+    print(format!("{}\n{members}", index_table(std::slice::from_ref(status))))
 }
 
 /// Returns whether the node runs a release without the routes for indexes.
@@ -202,5 +202,5 @@ fn with_advice(failure: Failure, error: &Error) -> Failure {
         }
         _ => return failure,
     };
-    Failure { next: next.into(), ..failure }
+    failure.with_next(next)
 }

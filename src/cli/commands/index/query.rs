@@ -4,7 +4,7 @@ use clap::Args;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::kv::{Error, ErrorCode, IndexQuery};
 use crate::protocol::index::parse_operand;
 
@@ -69,13 +69,13 @@ impl QueryArgs {
             ErrorCode::QuorumUnavailable => "`quorate index show BUCKET NAME` shows which members are building or down",
             _ => return failure,
         };
-        Failure { next: next.into(), ..failure }
+        failure.with_next(next)
     }
 }
 
 /// Reads JSON as JSON, and any other text as a string.
 fn operand(flag: &'static str, text: &str) -> Result<Value, Failure> {
-    let usage = |text: String| Failure::new(Exit::Usage, text, format!("to match a string, write {flag} '\"TEXT\"'"));
+    let usage = |text: String| Failure::usage(text, format!("to match a string, write {flag} '\"TEXT\"'"));
     // clap takes any word as the value, because it would not recognise a number such as -1e-3.
     if text.starts_with("--") {
         return Err(usage(format!("{flag} needs a value, got the option {text:?}")));

@@ -11,8 +11,7 @@ use crate::cli::lab::report::format::{percent, time};
 use crate::cli::lab::report::tables::{self, Table};
 use crate::cli::lab::results::{Measurement, Results};
 use crate::cli::lab::spec::{Loss, RegionName, list_names};
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
+use crate::cli::support::output::{Failure, Format, OutputStyle, note, print, print_json};
 
 /// The least by which a new setting must lower a bucket's mean latency. The simulator's inputs are no more exact.
 const MIN_GAIN_MS: f64 = 0.2;
@@ -44,16 +43,16 @@ impl Advice {
             if !self.results.complete {
                 note("note: the run stopped early, so some settings were not measured");
             }
-            print(&json(&self.to_json(recommended))?)?;
+            print_json(&self.to_json(recommended))?;
         } else {
-            print(self.to_text(recommended, format == Some(Format::Wide)).as_bytes())?;
+            print(self.to_text(recommended, format == Some(Format::Wide)))?;
             note(&self.describe_requirements());
             note(&self.results.conditions());
             note(&self.results.limits());
         }
 
         let next = "relax a requirement, or measure other settings with -n, -r and -w";
-        recommended.map(drop).ok_or_else(|| Failure::new(Exit::Failed, "none of the measured settings qualifies", next))
+        recommended.map(drop).ok_or_else(|| Failure::general("none of the measured settings qualifies", next))
     }
 
     fn qualifying(&self, requirements: &Requirements) -> Vec<&Measurement> {

@@ -13,8 +13,7 @@ use super::workload_args::WorkloadArgs;
 use crate::cli::lab::report::RESULTS_FILE;
 use crate::cli::lab::results::Results;
 use crate::cli::lab::spec::Survival;
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::{Failure, Format};
 use crate::cli::support::text_file;
 
 pub(super) const HELP: &str = "\
@@ -84,7 +83,7 @@ pub(super) async fn advise(args: AdviseArgs) -> Result<(), Failure> {
         None if args.common.is_some() || args.workload.is_some() || args.out.is_some() => {
             let text = "the flags describe a new simulation, but not its cluster";
             let next = "add --regions or --nodes, or give only requirements to judge an earlier run";
-            return Err(Failure::new(Exit::Usage, text, next));
+            return Err(Failure::usage(text, next));
         }
         None => load(&args.results)?,
     };
@@ -96,6 +95,6 @@ fn load(path: &Path) -> Result<Results, Failure> {
     let path = if path.is_dir() { path.join(RESULTS_FILE) } else { path.to_owned() };
     text_file::read(&path).and_then(|text| Ok(Results::from_json(&text)?)).map_err(|error| {
         let text = format!("cannot read lab results from {}: {error}", path.display()).replace(char::is_control, " ");
-        Failure::new(Exit::Usage, text, "describe a cluster with --regions or --nodes, or run `quorate lab run`")
+        Failure::usage(text, "describe a cluster with --regions or --nodes, or run `quorate lab run`")
     })
 }

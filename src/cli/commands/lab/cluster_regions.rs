@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::cli::lab::engine::Endpoint;
 use crate::cli::lab::spec::{ClientRegion, RegionName, Spec, Topology, TopologyError};
 use crate::cli::support::args::ConnectionArgs;
-use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::connect::{client, client_with};
+use crate::cli::support::output::Failure;
 use crate::cli::support::scratch_bucket::{self, owners};
 use crate::client::Client;
 use crate::kv::admin::Owners;
@@ -25,7 +25,7 @@ pub(super) struct ClusterRegions {
 impl ClusterRegions {
     pub(super) async fn discover(connection: &ConnectionArgs) -> Result<Self, Failure> {
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
-        let Owners { owners, fallbacks, .. } = default_owners(&client(&connection, |_| {})?).await?;
+        let Owners { owners, fallbacks, .. } = default_owners(&client(&connection)?).await?;
         if owners.iter().all(|owner| owner.region == owners[0].region) {
             // A key has at most N fallbacks, so only a shorter list reveals the cluster's size.
             let size = u8::try_from(owners.len() + fallbacks.len()).ok();
@@ -42,7 +42,7 @@ impl ClusterRegions {
         };
         let mut of_endpoints = Vec::new();
         for node in node_clients(&connection)? {
-            let table = node.routing_table().await.map_err(|error| Failure::from_read_error(&error))?;
+            let table = node.routing_table().await.map_err(Failure::from_read_error)?;
             of_endpoints.push(add(&table.region, table.members.len())?);
         }
         // Of a region without an endpoint, only the owners and fallbacks of one key are known.
@@ -70,7 +70,7 @@ impl ClusterRegions {
     pub(super) fn endpoints(&self, spec: &Spec, connection: &ConnectionArgs) -> Result<Vec<Endpoint>, Failure> {
         if let Some(region) = spec.client_regions().find(|region| !self.of_endpoints.contains(&region.name)) {
             let text = format!("region {} has clients, but no --endpoint is in it", region.name);
-            return Err(Failure::new(Exit::Usage, text, "list the client URL of every node, or change --clients"));
+            return Err(Failure::usage(text, "list the client URL of every node, or change --clients"));
         }
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
         let nodes = node_clients(&connection)?.into_iter().enumerate();
@@ -89,7 +89,7 @@ pub(super) async fn default_owners(client: &Client) -> Result<Owners, Failure> {
 fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Client>, Failure> {
     let connect = |endpoint: &String| {
         let single = ConnectionArgs { endpoints: vec![endpoint.clone()], ..connection.clone() };
-        client(&single, |config| {
+        client_with(&single, |config| {
             config.max_attempts = 1;
             config.idempotent = false;
         })
@@ -99,5 +99,5 @@ fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Client>, Failure> {
 
 pub(super) fn unsupported(error: TopologyError) -> Failure {
     let text = format!("cannot measure this cluster's regions: {error}");
-    Failure::new(Exit::Usage, text, "simulate it with --regions and --wan, or measure it with `quorate staleness`")
+    Failure::usage(text, "simulate it with --regions and --wan, or measure it with `quorate staleness`")
 }

@@ -45,10 +45,10 @@ pub(super) struct MemberReport {
 impl ClusterReports {
     /// Fails only without the bucket's settings or the list of members.
     pub(super) async fn fetch(args: &AdminArgs, bucket: &Bucket) -> Result<Self, Failure> {
-        let node = client(&args.connection, |_| {})?;
+        let node = client(&args.connection)?;
         let timeout = args.connection.timeout.max(MIN_TIMEOUT);
-        let details = node.bucket_details(bucket, timeout).await.map_err(|error| Failure::from_read_error(&error))?;
-        let status = admin_client(args)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
+        let details = node.bucket_details(bucket, timeout).await.map_err(Failure::from_read_error)?;
+        let status = admin_client(args)?.status().await.map_err(Failure::from_read_error)?;
 
         let mut regions = BTreeMap::new();
         for member in status.members {

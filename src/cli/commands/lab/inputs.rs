@@ -15,7 +15,7 @@ use crate::cli::lab::spec::{
     ClientRegion, KeyDistribution, Kind, MAX_NODES, MAX_ROUND_TRIP, QuorumSetting, ReadRepair, RegionName, Replicas,
     RoundTrips, Share, Size, Spec, Survival, Switch, Time, Topology, list_names,
 };
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::kv::admin::BucketView;
 
 /// The most nodes that are simulated in one region. With more, only slightly more requests would be forwarded.
@@ -256,7 +256,7 @@ impl<T> Found<T> {
 fn kind_of(view: &BucketView) -> Result<Kind, Failure> {
     let refuse = |reason: &str| {
         let text = format!("bucket {} has no levels to tune: {reason}", view.bucket);
-        Err(Failure::new(Exit::Usage, text, "name a bucket with mode=siblings, lww, counter, set or map"))
+        Err(Failure::usage(text, "name a bucket with mode=siblings, lww, counter, set or map"))
     };
 
     match view.mode.parse() {

@@ -10,9 +10,8 @@ use crate::cli::lab::model::{self, DEFAULT_TRIALS, Estimate, Model, Prediction};
 use crate::cli::lab::report::format::{percent, time};
 use crate::cli::lab::spec::{QuorumSetting, Time};
 use crate::cli::lab::stats::to_ms;
-use crate::cli::support::args::Format;
 use crate::cli::support::build_profile::warn_if_unoptimised;
-use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
+use crate::cli::support::output::{Failure, Format, OutputStyle, print, print_json, table};
 
 /// The number of trials that an unoptimised binary runs in about half a CPU minute.
 const LONG_PREDICTION: u64 = 2_000_000;
@@ -69,13 +68,13 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
         settings.iter().map(|setting| model::predict(model, &spec, *setting, args.trials, &times)).collect();
     if args.output == Some(Format::Json) {
         let conditions = spec.network.describe_delays();
-        return print(&json(&json!({
+        return print_json(&json!({
             "model": model,
             "trials": args.trials,
             "seed": spec.seed,
             "conditions": conditions,
             "settings": predictions,
-        }))?);
+        }));
     }
     let name = match model {
         Model::Wars => "WARS",
@@ -85,7 +84,7 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
     let title = OutputStyle::stdout().wrapped(&title, 0);
     let delays = OutputStyle::stdout().wrapped(&spec.network.describe_delays(), 0);
     let table = render(&settings, &predictions, &times);
-    print(format!("{title}\n{delays}\n\n{table}{}", render_guarantees(settings)).as_bytes())
+    print(format!("{title}\n{delays}\n\n{table}{}", render_guarantees(settings)))
 }
 
 /// Renders one row per setting, followed by one per client region if there are regions.

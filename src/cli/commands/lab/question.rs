@@ -8,7 +8,7 @@ use super::spec_args::{CommonArgs, Preset};
 use super::workload_args::WorkloadArgs;
 use crate::cli::lab::results::Results;
 use crate::cli::lab::spec::{Share, Spec, Time, Workload};
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 
 /// The heading of the simulation's flags in the help.
 pub(super) const HEADING: &str = "Simulation";
@@ -37,7 +37,7 @@ pub(super) fn check(spec: &Spec) -> Result<(), Failure> {
             letter @ ("n" | "r" | "w") => format!("-{letter}"),
             name => format!("--{}", name.replace('_', "-")),
         };
-        Failure::new(Exit::Usage, format!("{flag}: {}", error.problem), "--help lists the flags")
+        Failure::usage(format!("{flag}: {}", error.problem), "--help lists the flags")
     })
 }
 

@@ -12,8 +12,8 @@ use super::{DEFAULT_OUT, LEGEND, render, render_guarantees, render_optional};
 use crate::cli::lab::report::tables;
 use crate::cli::lab::results::{Engine, Results};
 use crate::cli::lab::spec::Spec;
-use crate::cli::support::args::{ConnectionArgs, Format};
-use crate::cli::support::output::{Exit, Failure, json, note, print};
+use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::output::{Failure, Format, note, print, print_json};
 
 pub(super) const HELP: &str = "\
 Writes report.html, results.csv, results.json, tradeoff.svg and run-spec.toml, replacing those of an earlier run.
@@ -81,17 +81,14 @@ fn optional_timeout(arg: Arg) -> Arg {
 impl RunArgs {
     fn engine(&self) -> Result<Engine, Failure> {
         match (self.engine, self.connection.endpoints.is_empty()) {
-            (Some(Engine::Real), true) if self.workload.flush.is_some() => Err(Failure::new(
-                Exit::Usage,
+            (Some(Engine::Real), true) if self.workload.flush.is_some() => Err(Failure::usage(
                 "--flush applies only to the simulator; real nodes flush to a real disk",
                 "remove --flush or --engine",
             )),
             (engine, true) => Ok(engine.unwrap_or(Engine::Sim)),
-            (Some(Engine::Sim), false) => Err(Failure::new(
-                Exit::Usage,
-                "the simulator cannot measure an existing cluster",
-                "remove --engine or --endpoint",
-            )),
+            (Some(Engine::Sim), false) => {
+                Err(Failure::usage("the simulator cannot measure an existing cluster", "remove --engine or --endpoint"))
+            }
             (_, false) => Ok(Engine::Endpoint),
         }
     }
@@ -128,7 +125,7 @@ pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
     })?;
     if has_faults {
         let text = "the spec has faults, but the lab does not inject faults into an existing cluster";
-        return Err(Failure::new(Exit::Usage, text, "add --no-faults, or replace --endpoint with --engine real"));
+        return Err(Failure::usage(text, "add --no-faults, or replace --endpoint with --engine real"));
     }
 
     let nodes = match (&cluster, engine) {
@@ -147,14 +144,14 @@ pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
 
 fn show(results: &Results, format: Option<Format>) -> Result<(), Failure> {
     if format == Some(Format::Json) {
-        return print(&json(results)?);
+        return print_json(results);
     }
     let wide = format == Some(Format::Wide);
     let settings = render(tables::settings(&results.settings, wide));
     let regions = render_optional(tables::regions(&results.settings, wide));
     let guarantees = render_guarantees(results.settings.iter().map(|measured| measured.setting));
     let faults = render_optional(tables::faults(results));
-    print(format!("{settings}{LEGEND}{regions}{guarantees}{faults}").as_bytes())?;
+    print(format!("{settings}{LEGEND}{regions}{guarantees}{faults}"))?;
     note(&results.conditions());
     note(&results.limits());
     Ok(())

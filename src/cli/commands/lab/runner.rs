@@ -18,7 +18,7 @@ use crate::cli::lab::spec::{QuorumSetting, Spec};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::build_profile::warn_if_unoptimised;
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
@@ -51,7 +51,7 @@ pub(super) async fn measure_and_save(spec: Spec, nodes: &Nodes<'_>, out: &Path) 
     };
     let unwritable = |error| {
         let text = format!("cannot write the results to {}: {error}", out.display());
-        Failure::new(Exit::Failed, text, "choose another directory with --out")
+        Failure::general(text, "choose another directory with --out")
     };
     if let Err(error) = report::prepare(out) {
         return (Results::new(engine, spec, Vec::new()), Err(unwritable(error)));
@@ -133,7 +133,7 @@ impl Runner<'_> {
 
     async fn existing(&mut self, connection: &ConnectionArgs, nodes: &[Endpoint]) -> Result<(), Failure> {
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
-        let manager = client(&connection, |_| {})?;
+        let manager = client(&connection)?;
         self.check_members(&manager).await?;
         self.note("note: measuring the cluster as it is, without added delays, loss or faults");
         if nodes.len() == 1 {
@@ -167,7 +167,7 @@ impl Runner<'_> {
         match down_nodes(&owners).next() {
             Some(down) if needs_transfer => {
                 let text = format!("cannot create a bucket with other than {replicas} replicas while {down} is down");
-                Err(Failure::new(Exit::Failed, text, format!("start {down}, or give -n the cluster's default")))
+                Err(Failure::general(text, format!("start {down}, or give -n the cluster's default")))
             }
             _ => Ok(()),
         }
@@ -178,14 +178,14 @@ impl Runner<'_> {
         let deadline = self.env.deadline_in(LAYOUT_TIMEOUT);
         loop {
             let view = client.bucket(bucket, scratch_bucket::TIMEOUT).await;
-            let waits_for = view.map_err(|error| Failure::from_read_error(&error))?.waits_for;
+            let waits_for = view.map_err(Failure::from_read_error)?.waits_for;
             let owners = owners(client, bucket).await?;
             if self.stop.is_cancelled() || waits_for.iter().all(|name| down_nodes(&owners).any(|down| down == name)) {
                 return Ok(());
             }
             if !deadline.pause(POLL_INTERVAL).await {
                 let text = format!("the layout change for bucket {bucket} still waits for {}", waits_for.join(", "));
-                return Err(Failure::new(Exit::Failed, text, "check `quorate status`"));
+                return Err(Failure::general(text, "check `quorate status`"));
             }
         }
     }
@@ -195,7 +195,7 @@ impl Runner<'_> {
         let total = self.settings.len();
         let measurement = measured.map_err(|error| match error {
             LabError::Preload(cause) => Failure::from_read_error(&cause),
-            _ => Failure::new(Exit::Failed, format!("stopped after {done} of {total} settings: {error}"), ""),
+            _ => Failure::general(format!("stopped after {done} of {total} settings: {error}"), ""),
         })?;
         self.progress.inc(1);
         if !std::io::stderr().is_terminal() && done + 1 < total {
@@ -217,7 +217,7 @@ async fn check_replicas(client: &Client, bucket: &Bucket, setting: QuorumSetting
     }
     let n = setting.replicas;
     let text = format!("cannot measure N = {n}, because this cluster stores {replicas} replicas of such a bucket");
-    Err(Failure::new(Exit::Usage, text, "choose another N, or measure with `quorate staleness`"))
+    Err(Failure::usage(text, "choose another N, or measure with `quorate staleness`"))
 }
 
 /// Creates a progress bar, which is drawn only if stderr is a terminal.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 
 use crate::cli::lab::spec::{ClientRegion, Delay, ReplicaChoice, RoundTrips, Spec, SpecError, Topology, line_of};
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::cli::support::text_file;
 use crate::protocol::quorum::Level;
 
@@ -158,7 +158,7 @@ impl SpecArgs {
     fn invalid(&self, error: &SpecError, line: Option<usize>) -> Failure {
         let location = self.file.as_ref().zip(line).map(|(path, line)| format!("{}:{line}: ", path.display()));
         let text = format!("{}{error}", location.unwrap_or_default()).replace(char::is_control, " ");
-        Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
+        Failure::usage(text, "`quorate lab run --help` lists the flags and shows a spec")
     }
 }
 
@@ -169,7 +169,7 @@ fn read_spec(path: &Path) -> Result<String, Failure> {
         Err(error) => error.to_string(),
     };
     let text = format!("cannot read the spec {}: {problem}", path.display());
-    Err(Failure::new(Exit::Usage, text, "give a TOML file, or use --preset teaching"))
+    Err(Failure::usage(text, "give a TOML file, or use --preset teaching"))
 }
 
 /// Overrides a value of the spec if its flag was given.

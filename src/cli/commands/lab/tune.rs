@@ -15,9 +15,9 @@ use super::requirements::RequirementArgs;
 use super::spec_args::CommonArgs;
 use super::workload_args::WorkloadArgs;
 use crate::cli::lab::spec::Share;
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Failure, note, print};
+use crate::cli::support::output::{Failure, Format, note, print};
 use crate::protocol::quorum::Level;
 
 pub(super) const HELP: &str = "\
@@ -68,7 +68,7 @@ pub(super) async fn tune(args: TuneArgs) -> Result<(), Failure> {
     }
     question::check(&inputs.spec)?;
     if format != Some(Format::Json) {
-        print(format!("{}\n", inputs.render()).as_bytes())?;
+        print(format!("{}\n", inputs.render()))?;
     }
 
     let baseline = inputs.current_survival(&reports);

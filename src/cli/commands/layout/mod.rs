@@ -3,18 +3,17 @@
 mod args;
 mod screens;
 
-use std::io::IsTerminal;
 use std::time::Duration;
-
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 pub(super) use args::LayoutArgs;
 use args::{AbortArgs, AcceptArgs, CommitArgs, CommitFlags, ForceArgs, LayoutCommand, PlanArgs, SkipArgs};
 pub(super) use screens::{describe_blockers, ring as ring_screen};
 
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
+use crate::cli::support::output::{
+    Exit, Failure, Format, confirm, note, print, print_as, print_json, progress_bar, warn,
+};
 use crate::client::Client;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LabelsRequest, LayoutChangeStarted, OperationView, PlanRequest,
@@ -65,16 +64,13 @@ async fn plan(args: PlanArgs) -> Result<(), Failure> {
     let request = plan_request(&args);
     if request == PlanRequest::default() {
         let next = "`quorate layout plan --help` lists the possible changes";
-        return Err(Failure::new(Exit::Usage, "no change specified; use --add, --leave, --remove, …", next));
+        return Err(Failure::usage("no change specified; use --add, --leave, --remove, …", next));
     }
     let client = admin_client(&args.admin)?;
     let mut plan = client.plan_layout(&request).await.map_err(|error| layout_failure(&error))?;
     // Only the node that created the plan has it, so the commit command must contact the same node.
     plan.command += &args.admin.connection_flags();
-    match args.admin.connection.output {
-        Some(Format::Json) => print(&json(&plan)?),
-        other => print(screens::plan(&plan, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    print_as(args.admin.connection.output, &plan, |wide, paint| screens::plan(&plan, wide, paint))
 }
 
 async fn commit(args: CommitArgs) -> Result<(), Failure> {
@@ -133,19 +129,13 @@ async fn accept_data_loss(args: AcceptArgs) -> Result<(), Failure> {
 }
 
 async fn show(args: AdminArgs) -> Result<(), Failure> {
-    let view = admin_client(&args)?.layout().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&view)?),
-        _ => print(screens::show(&view, OutputStyle::stdout()).as_bytes()),
-    }
+    let view = admin_client(&args)?.layout().await.map_err(Failure::from_read_error)?;
+    print_as(args.connection.output, &view, |_, paint| screens::show(&view, paint))
 }
 
 async fn history(args: AdminArgs) -> Result<(), Failure> {
-    let view = admin_client(&args)?.layout().await.map_err(|error| Failure::from_read_error(&error))?;
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&view.history)?),
-        other => print(screens::history(&view, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    let view = admin_client(&args)?.layout().await.map_err(Failure::from_read_error)?;
+    print_as(args.connection.output, &view.history, |wide, paint| screens::history(&view, wide, paint))
 }
 
 /// Prints the result of a layout change request and, with `wait`, follows the change to its end.
@@ -164,9 +154,9 @@ async fn report_commit(
     }
     let ended = if wait { Some(watch(client, &started).await?) } else { None };
     match (admin.connection.output, &ended) {
-        (Some(Format::Json), Some(operation)) => print(&json(operation)?)?,
-        (Some(Format::Json), None) => print(&json(&started)?)?,
-        (_, None) => print(format!("{}\n", started.id).as_bytes())?,
+        (Some(Format::Json), Some(operation)) => print_json(operation)?,
+        (Some(Format::Json), None) => print_json(&started)?,
+        (_, None) => print(format!("{}\n", started.id))?,
         (_, Some(_)) => {}
     }
     match ended {
@@ -185,13 +175,7 @@ async fn report_commit(
 
 /// Polls a layout change until it succeeds or fails, showing its progress.
 async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<OperationView, Failure> {
-    let target =
-        if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(None, target);
-    if let Ok(style) = ProgressStyle::with_template("layout {prefix} [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
-        bar.set_style(style.progress_chars("=> "));
-    }
-    bar.set_prefix(started.version.to_string());
+    let bar = progress_bar(format!("layout {}", started.version));
 
     let env = Env::real();
     let mut deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
@@ -232,7 +216,7 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
                     return Err(lost_contact_failure(started, &error));
                 }
             }
-            Err(error) => return Err(Failure::from_read_error(&error)),
+            Err(error) => return Err(Failure::from_read_error(error)),
         }
         env.clock.sleep(POLL_INTERVAL).await;
     }
@@ -272,7 +256,7 @@ fn layout_failure(error: &Error) -> Failure {
         Some(ErrorReason::ForceRequired) => "start the members that are down, or proceed anyway with --force",
         _ => return failure,
     };
-    Failure { next: next.to_owned(), ..failure }
+    failure.with_next(next)
 }
 
 #[cfg(test)]

@@ -81,9 +81,9 @@ pub(super) async fn lock(args: LockArgs) -> Result<(), Failure> {
 async fn acquire(id: &ObjectId, args: &LockArgs, env: &Env) -> Result<LockGuard, Failure> {
     let failure = |error| match error {
         HandleError::Kv(error) => atomic_failure(id, &error),
-        other => Failure::new(Exit::Failed, other.to_string(), ""),
+        other => Failure::general(other.to_string(), ""),
     };
-    let bucket = BucketHandle::new(client(&args.connection, |_| {})?, id.bucket.as_str()).map_err(failure)?;
+    let bucket = BucketHandle::new(client(&args.connection)?, id.bucket.as_str()).map_err(failure)?;
     let bucket = bucket.timeout(args.connection.timeout);
     let key = String::from_utf8_lossy(id.key.as_bytes());
     if let Some(guard) = bucket.try_lock(&key, args.ttl).await.map_err(failure)? {
@@ -114,7 +114,7 @@ async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Re
     let margin = guard.remaining() / 4;
     // Half of the margin, so that the processes are gone before the lock expires.
     let mut job = Job::start(&args.command, guard.fencing_token(), args.grace, margin / 2)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start {SUPERVISOR}: {error}"), ""))?;
+        .map_err(|error| Failure::general(format!("cannot start {SUPERVISOR}: {error}"), ""))?;
     let mut expiring = pin!(guard.expiring(margin));
     let mut run_until = None;
     let mut was_interrupted = false;
@@ -133,7 +133,7 @@ async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Re
             code = job.wait(env) => match code {
                 _ if until <= env.clock.now() => break,
                 Some(code) => return Ok(Ended { code, was_interrupted }),
-                None => return Err(Failure::new(Exit::Failed, format!("{SUPERVISOR} was killed, and so was the command"), "")),
+                None => return Err(Failure::general(format!("{SUPERVISOR} was killed, and so was the command"), "")),
             },
             signal = signals.next() => {
                 was_interrupted |= signal == Signal::INT;

@@ -50,7 +50,7 @@ pub(in crate::cli) async fn supervise(args: Vec<OsString>) -> ExitCode {
     let plan = args.first().and_then(|plan| serde_json::from_str(plan.to_str()?).ok());
     let result = match (plan, args.get(1..)) {
         (Some(plan), Some([program, arguments @ ..])) => run(&plan, Command::new(program).args(arguments)).await,
-        _ => Err(Failure::new(Exit::Usage, format!("only `quorate lock` can start {SUPERVISOR}"), "")),
+        _ => Err(Failure::usage(format!("only `quorate lock` can start {SUPERVISOR}"), "")),
     };
     result.map_or_else(|failure| failure.report(), ExitCode::from)
 }
@@ -64,7 +64,7 @@ async fn run(plan: &Plan, command: &mut Command) -> Result<u8, Failure> {
     let Some(Order::RunFor(time)) = orders.recv().await else { return Ok(Exit::LockLost as u8) };
     descendants::adopt_orphans();
     let child = command.process_group(plan.group).spawn().map_err(|error| {
-        Failure::new(Exit::Failed, format!("cannot run {}: {error}", command.get_program().to_string_lossy()), "")
+        Failure::general(format!("cannot run {}: {error}", command.get_program().to_string_lossy()), "")
     })?;
     let mut job = Job { command: Pid::from_child(&child), code: None, is_terminated: false, kill_at: None };
     let mut run_until = env.clock.now() + time;
@@ -139,7 +139,7 @@ fn read_orders(pipe: i32) -> Result<mpsc::Receiver<Order>, Failure> {
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::CLOEXEC;
     let file = rustix::fs::open(format!("/dev/fd/{pipe}"), flags, rustix::fs::Mode::empty())
         .and_then(|file| rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::empty()).map(|()| file))
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot open /dev/fd/{pipe}: {error}"), ""))?;
+        .map_err(|error| Failure::general(format!("cannot open /dev/fd/{pipe}: {error}"), ""))?;
     let (sender, orders) = mpsc::channel(16);
     std::thread::spawn(move || {
         let lines = BufReader::new(std::fs::File::from(file)).lines();

@@ -2,17 +2,16 @@
 
 mod verify;
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{
-    Exit, Failure, OutputStyle, confirm, format_timestamp, json, note, print, size, state_cell, table, warn,
+    Failure, Format, OutputStyle, confirm, format_timestamp, note, print, print_json, progress_bar, size, state_cell,
+    table, warn,
 };
 use crate::client::Client;
 use crate::kv::ErrorCode;
@@ -114,21 +113,21 @@ pub(super) async fn snapshot(args: SnapshotArgs) -> Result<(), Failure> {
             confirm(&format!("Snapshot {} will be deleted from all members. Continue?", args.name), args.yes)?;
             let left = admin_client(&args.admin)?.remove_snapshot(&args.name).await;
             let next = "check `quorate snapshot list`, then retry".to_owned();
-            print_snapshots(&left.map_err(|error| Failure { next, ..Failure::from_write_error(&error) })?, &args.admin)
+            print_snapshots(&left.map_err(|error| Failure::from_write_error(&error).with_next(next))?, &args.admin)
         }
     }
 }
 
 async fn list(admin: &AdminArgs) -> Result<(), Failure> {
-    let listing = admin_client(admin)?.snapshots().await.map_err(|error| Failure::from_read_error(&error))?;
+    let listing = admin_client(admin)?.snapshots().await.map_err(Failure::from_read_error)?;
     print_snapshots(&listing, admin)
 }
 
 fn print_snapshots(listing: &SnapshotsView, admin: &AdminArgs) -> Result<(), Failure> {
     match admin.connection.output {
-        Some(Format::Json) => print(&json(listing)?),
+        Some(Format::Json) => print_json(listing),
         other => {
-            print(render(listing, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())?;
+            print(render(listing, other == Some(Format::Wide), OutputStyle::stdout()))?;
             for member in &listing.unheard {
                 warn("note:", &format!("cannot query {}: {}", member.name, member.why));
             }
@@ -140,7 +139,7 @@ fn print_snapshots(listing: &SnapshotsView, admin: &AdminArgs) -> Result<(), Fai
 async fn create(args: CreateArgs) -> Result<(), Failure> {
     let client = admin_client(&args.admin)?;
     let started = client.begin_snapshot(&SnapshotRequest { name: args.name }).await;
-    let started = started.map_err(|error| Failure::from_write_error(&error))?;
+    let started = started.map_err(Failure::from_write_error)?;
     let ended = watch(&client, &started.id).await?;
     let ("done", Some(made)) = (ended.state.as_str(), ended.snapshot) else {
         // Prune even after a failure: excess snapshots may be what filled the disk.
@@ -151,11 +150,11 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         }
         let reason = ended.error.unwrap_or(ended.state);
         let next = "check `quorate status`, then retry; the partial snapshot was removed";
-        return Err(Failure::new(Exit::Failed, format!("snapshot {} failed: {reason}", started.name), next));
+        return Err(Failure::general(format!("snapshot {} failed: {reason}", started.name), next));
     };
     match args.admin.connection.output {
-        Some(Format::Json) => print(&json(&made)?)?,
-        _ => print(format!("{}\n", made.name).as_bytes())?,
+        Some(Format::Json) => print_json(&made)?,
+        _ => print(format!("{}\n", made.name))?,
     }
     let all = size(made.bytes);
     let new = size(made.new_bytes);
@@ -168,13 +167,13 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
 
 /// Deletes the oldest snapshots until `keep` complete ones remain. Never deletes `made`, whose timestamp may be skewed.
 async fn prune_snapshots(client: &Client, keep: usize, made: Option<&str>) -> Result<(), Failure> {
-    let listing = client.snapshots().await.map_err(|error| Failure::from_read_error(&error))?;
+    let listing = client.snapshots().await.map_err(Failure::from_read_error)?;
     if let Some(unreachable) = listing.unheard.first() {
         note(&format!("cannot query {} ({}), so no old snapshots were deleted", unreachable.name, unreachable.why));
         return Ok(());
     }
     for old in outdated(&listing.snapshots, keep).into_iter().filter(|old| Some(*old) != made) {
-        client.remove_snapshot(old).await.map_err(|error| Failure::from_write_error(&error))?;
+        client.remove_snapshot(old).await.map_err(Failure::from_write_error)?;
         note(&format!("deleted {old}"));
     }
     Ok(())
@@ -193,12 +192,7 @@ fn outdated(listing: &[SnapshotView], keep: usize) -> Vec<&str> {
 
 /// Polls a snapshot operation until it finishes, showing its progress.
 pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Failure> {
-    let target =
-        if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(None, target);
-    if let Ok(style) = ProgressStyle::with_template("snapshot [{bar:40}] {pos}/{len} {elapsed} {wide_msg}") {
-        bar.set_style(style.progress_chars("=> "));
-    }
+    let bar = progress_bar("snapshot");
 
     let env = Env::real();
     let mut deadline = env.deadline_in(UNREACHABLE_TIMEOUT);
@@ -222,7 +216,7 @@ pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Fa
             }
             Err(error) if error.code == ErrorCode::NotKnown || deadline.has_passed() => {
                 bar.finish_and_clear();
-                return Err(Failure { next: "`quorate snapshot list`".into(), ..Failure::from_write_error(&error) });
+                return Err(Failure::from_write_error(&error).with_next("`quorate snapshot list`"));
             }
             Err(_) => {}
         }

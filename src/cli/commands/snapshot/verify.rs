@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::{Failure, Format};
 
 pub(super) const HELP: &str = "\
 Checks every file against its checksum, then opens the store and reads every record. Needs no running node and changes
@@ -29,7 +28,7 @@ pub(super) struct VerifyArgs {
 #[cfg(not(feature = "rocksdb"))]
 pub(super) fn verify(VerifyArgs { directories, output: _output }: &VerifyArgs) -> Result<(), Failure> {
     let text = format!("cannot verify {}: this build has no `rocksdb` feature", directories[0].display());
-    Err(Failure::new(Exit::Failed, text, "use a build with the default features"))
+    Err(Failure::general(text, "use a build with the default features"))
 }
 
 #[cfg(feature = "rocksdb")]
@@ -41,9 +40,9 @@ mod with_rocksdb {
 
     use serde::Serialize;
 
-    use super::{Exit, Failure, Format, VerifyArgs};
+    use super::{Failure, Format, VerifyArgs};
     use crate::cli::commands::dev::ScratchDir;
-    use crate::cli::support::output::{json, print, size};
+    use crate::cli::support::output::{Exit, print, print_json, size};
     use crate::node::restore::RestoreError;
     use crate::node::verify_snapshot::{Verification, verify_snapshot};
     use crate::platform::storage::StorageError;
@@ -68,17 +67,16 @@ mod with_rocksdb {
         for part in parts.concat() {
             let report = Report::new(&part, verify_snapshot(&part, ScratchDir::new("quorate-verify")?.path()));
             if !as_json {
-                print(report.text().as_bytes())?;
+                print(report.text())?;
             }
             reports.push(report);
         }
         if as_json {
-            print(&json(&serde_json::json!({ "parts": reports }))?)?;
+            print_json(&serde_json::json!({ "parts": reports }))?;
         }
         match reports.iter().filter(|report| !report.intact).count() {
             0 => Ok(()),
-            damaged => Err(Failure::new(
-                Exit::Failed,
+            damaged => Err(Failure::general(
                 format!("{damaged} of {} snapshot parts failed the check", reports.len()),
                 "copy the part again, or create a new snapshot; if the original is damaged, run `quorate doctor`",
             )),

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_client, target_clients};
 use crate::cli::support::degraded::mark_degraded;
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use rates::{Sample, cluster_stats};
@@ -52,13 +52,13 @@ enum InputEvent {
 pub(super) async fn top(args: TopArgs) -> Result<(), Failure> {
     if !std::io::stdout().is_terminal() {
         let next = "in scripts, use `quorate status -o json` or each node's /metrics";
-        return Err(Failure::new(Exit::Usage, "`quorate top` needs a terminal, but stdout is not one", next));
+        return Err(Failure::usage("`quorate top` needs a terminal, but stdout is not one", next));
     }
     // Report connection errors before switching to the alternate screen.
     target_clients(&args.admin).await?;
     let colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let mut terminal = ratatui::try_init()
-        .map_err(|error| Failure::new(Exit::Failed, format!("the terminal cannot be used: {error}"), ""))?;
+    let mut terminal =
+        ratatui::try_init().map_err(|error| Failure::general(format!("the terminal cannot be used: {error}"), ""))?;
     let ended = watch(&args, &mut terminal, View { colour, ..View::default() }).await;
     ratatui::restore();
     ended
@@ -85,7 +85,7 @@ async fn watch(args: &TopArgs, terminal: &mut ratatui::DefaultTerminal, mut view
         loop {
             terminal
                 .draw(|frame| draw(frame, &view))
-                .map_err(|error| Failure::new(Exit::Failed, format!("the terminal cannot be drawn on: {error}"), ""))?;
+                .map_err(|error| Failure::general(format!("the terminal cannot be drawn on: {error}"), ""))?;
             tokio::select! {
                 biased;
                 key = keys.recv() => match key {

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 
 use super::RETRY_DELAY;
 use super::monitor::Health;
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Failure, note};
 use crate::kv::admin::archives::Stall;
 use crate::platform::env::Env;
 use crate::protocol::types::Wall;
@@ -46,9 +46,8 @@ pub(super) fn text(buckets: &BTreeMap<String, Health>, now: Wall) -> String {
 /// Answers every HTTP request with `text`. Returns at once if there is no address.
 pub(super) async fn serve(address: Option<SocketAddr>, env: &Env, text: impl Fn() -> String) -> Result<(), Failure> {
     let Some(address) = address else { return Ok(()) };
-    let failed = |error| {
-        Failure::new(Exit::Failed, format!("cannot listen on {address}: {error}"), "choose another --metrics-listen")
-    };
+    let failed =
+        |error| Failure::general(format!("cannot listen on {address}: {error}"), "choose another --metrics-listen");
     let listener = TcpListener::bind(address).await.map_err(failed)?;
     note(&format!("serving metrics on http://{}/metrics", listener.local_addr().map_err(failed)?));
     let respond = |_| {

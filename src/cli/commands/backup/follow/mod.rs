@@ -21,7 +21,7 @@ use crate::cli::daemon::log_queue;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, note, set_stderr_queue, warn};
+use crate::cli::support::output::{Failure, note, set_stderr_queue, warn};
 use crate::cli::support::signals::{Signals, listen_for};
 use crate::client::Client;
 use crate::platform::env::Env;
@@ -95,7 +95,7 @@ impl Endpoints {
     /// Connects again, because the node may be cut off or have a wrong clock, and the token may have been replaced.
     fn rotate(&mut self) {
         self.connection.endpoints.rotate_left(1);
-        if let Ok(client) = client(&self.connection, |_| {}) {
+        if let Ok(client) = client(&self.connection) {
             self.client = client;
         }
     }
@@ -104,7 +104,7 @@ impl Endpoints {
 pub(super) async fn follow(args: FollowArgs) -> Result<(), Failure> {
     if !(MIN_INTERVAL..=MAX_INTERVAL).contains(&args.interval) || args.keep < 10 * args.interval {
         let text = "--interval must be 100ms to 30s, and --keep at least ten intervals";
-        return Err(Failure::new(Exit::Usage, text, "`quorate backup follow --help`"));
+        return Err(Failure::usage(text, "`quorate backup follow --help`"));
     }
     let only = args.bucket.as_deref().map(parse_bucket).transpose()?;
     set_stderr_queue(Some(log_queue::start()));
@@ -119,7 +119,7 @@ pub(super) async fn follow(args: FollowArgs) -> Result<(), Failure> {
 
     let archiving = async {
         let repository = Arc::new(Repository::open_or_create(args.url.parse()?, DEFAULT_RETRY).await?);
-        let endpoints = Endpoints { connection: args.connection.clone(), client: client(&args.connection, |_| {})? };
+        let endpoints = Endpoints { connection: args.connection.clone(), client: client(&args.connection)? };
         let shared =
             Shared { env: &env, args: &args, board: &board, stop: &stop, repository, steps: Semaphore::new(MAX_STEPS) };
         match &only {

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::UndoArgs;
 use crate::cli::backup::BackupError;
 use crate::cli::backup::archive::{KeyPlan, Period, Timeline, Undo, Verdict};
-use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 use crate::protocol::types::Wall;
 
@@ -42,7 +42,7 @@ impl Plan {
         let path = args.save.clone().unwrap_or_else(|| std::env::temp_dir().join(default_name));
         let cannot_save = |error: io::Error| {
             let text = format!("cannot save the values to replace in {}: {error}", path.display());
-            Failure::new(Exit::Failed, text, "choose a new file with --save, or use --only-deleted")
+            Failure::general(text, "choose a new file with --save, or use --only-deleted")
         };
 
         let now = env.clock.wall();

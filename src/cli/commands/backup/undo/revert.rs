@@ -13,8 +13,7 @@ use crate::cli::backup::archive::{KeyHistory, KeyPlan, KeyState, Timeline, Undo,
 use crate::cli::commands::backup::points::row_of;
 use crate::cli::commands::backup::target::Target;
 use crate::cli::commands::import::{Limits, Loader, Row};
-use crate::cli::support::args::Format;
-use crate::cli::support::output::{Exit, Failure, note, print};
+use crate::cli::support::output::{Failure, Format, note, print};
 use crate::cli::support::signals::Signals;
 use crate::kv::wire::to_base64;
 use crate::kv::{Change, ErrorCode, ErrorReason, Kv, ReadAnswer};
@@ -85,9 +84,9 @@ impl Reverter<'_> {
         // After a signal or an error, the keys in flight are finished, because one can take several writes.
         let mut signals = Signals::for_terminal()?;
         let failure = OnceCell::new();
-        let stopped = signals.next().map(|signal| {
-            failure.set(Failure::new(Exit::Failed, format!("stopped by {signal}"), "check the lines above"))
-        });
+        let stopped = signals
+            .next()
+            .map(|signal| failure.set(Failure::general(format!("stopped by {signal}"), "check the lines above")));
         let remaining = stream::iter(plans.take_while(|_| failure.get().is_none())).take_until(Box::pin(stopped));
         let mut results = remaining.map_ok(revert).try_buffered(CONCURRENT_KEYS);
 
@@ -95,7 +94,7 @@ impl Reverter<'_> {
         while let Some(result) = results.next().await {
             let reported = result.map_err(Failure::from).and_then(|(key, action)| {
                 *totals.entry(action).or_default() += 1;
-                print(self.line(&key, action).as_bytes())
+                print(self.line(&key, action))
             });
             let _first_counts = reported.or_else(|error| failure.set(error));
             if clock.now().since(shown) >= PROGRESS_INTERVAL {
