@@ -22,10 +22,12 @@ use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error as StoreError, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{
+    Error as StoreError, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+};
 
-use super::download::read_object;
-use super::manifest::{MAX_MANIFEST_BYTES, ManifestError, is_hex};
+use super::error::{MAX_MANIFEST_BYTES, ManifestError};
+use super::manifest::is_hex;
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
 use crate::platform::env::Env;
@@ -40,6 +42,7 @@ pub(super) const PRUNES: &str = "prunes";
 /// Time for which the first request is repeated, so that a wrong endpoint is reported soon.
 const FIRST_CONTACT: Duration = Duration::from_secs(10);
 const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Repository {
     pub(crate) location: Location,
@@ -154,8 +157,10 @@ impl Repository {
     /// Returns the names and sizes of the objects directly in a directory.
     async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, BackupError> {
         let listed = self.store.list(Some(&directory.into())).try_filter_map(|object| async move {
-            let name = object.location.filename().filter(|_| object.location.parts().count() == 2);
-            Ok(name.map(|name| (name.to_owned(), object.size)))
+            if object.location.parts().count() != 2 {
+                return Ok(None);
+            }
+            Ok(object.location.filename().map(|name| (name.to_owned(), object.size)))
         });
         listed.try_collect().await.map_err(|error| self.error(&error))
     }
@@ -191,14 +196,13 @@ impl Repository {
         what: &str,
         is_shown: impl AsyncFn() -> Result<bool, BackupError>,
     ) -> Result<(), BackupError> {
-        let clock = Env::real().clock;
-        let began = clock.now();
+        let env = Env::real();
+        let deadline = env.deadline_in(self.retry_for);
         while !is_shown().await? {
-            if clock.now().since(began) > self.retry_for {
+            if !deadline.pause(LISTING_POLL_INTERVAL).await {
                 let cause = format!("its listing does not show {what}");
                 return Err(BackupError::Store { location: self.location.to_string(), cause });
             }
-            clock.sleep(LISTING_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -316,8 +320,10 @@ impl Repository {
             bytes.extend_from_slice(piece);
             if bytes.len() as u64 > MAX_MANIFEST_BYTES { Err(invalid(ManifestError::TooLarge)) } else { Ok(()) }
         };
-        let exists = read_object(self, path, append).await?;
-        exists.then(|| Manifest::decode(&bytes).map_err(invalid)).transpose()
+        if !read_object(self, path, append).await? {
+            return Ok(None);
+        }
+        Manifest::decode(&bytes).map(Some).map_err(invalid)
     }
 
     /// Returns the damage to a complete backup's manifest or its spare. Release 0.4.0 writes no spare.
@@ -385,9 +391,10 @@ impl Repository {
 }
 
 pub(super) fn complete(name: &str) -> Result<Record, BackupError> {
-    is_valid_name(name)
-        .then(|| Record::Complete { name: name.to_owned() })
-        .ok_or_else(|| BackupError::Name(name.into()))
+    if !is_valid_name(name) {
+        return Err(BackupError::Name(name.into()));
+    }
+    Ok(Record::Complete { name: name.to_owned() })
 }
 
 fn store_error(location: &Location, error: &StoreError) -> BackupError {
@@ -397,5 +404,43 @@ fn store_error(location: &Location, error: &StoreError) -> BackupError {
         BackupError::Credentials { location, cause }
     } else {
         BackupError::Store { location, cause }
+    }
+}
+
+/// Passes an object to `consume`, and returns whether it exists. After a cut, it continues where it stopped.
+///
+/// `object_store` does that only until `retry_for` has passed since the first request, however much has arrived.
+pub(super) async fn read_object(
+    repository: &Repository,
+    object: &Path,
+    mut consume: impl FnMut(&[u8]) -> Result<(), BackupError>,
+) -> Result<bool, BackupError> {
+    let Some(mut found) = repository.get(object).await? else { return Ok(false) };
+    let size = found.meta.size;
+    let env = Env::real();
+    let mut offset = 0;
+    let mut deadline = None;
+    loop {
+        let mut pieces = found.into_stream();
+        let error = loop {
+            match pieces.try_next().await {
+                Ok(Some(piece)) => {
+                    consume(&piece)?;
+                    offset += piece.len() as u64;
+                    deadline = None;
+                }
+                Err(error) if offset < size => break error,
+                Ok(None) | Err(_) => return Ok(true),
+            }
+        };
+
+        let is_remote = matches!(repository.location, Location::S3 { .. });
+        if !is_remote || deadline.get_or_insert(env.deadline_in(repository.retry_for)).has_passed() {
+            return Err(repository.error(&error));
+        }
+
+        env.clock.sleep(RESUME_DELAY).await;
+        let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };
+        found = repository.store.get_opts(object, rest).await.map_err(|error| repository.error(&error))?;
     }
 }

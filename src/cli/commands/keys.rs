@@ -7,12 +7,11 @@ use clap::Args;
 use comfy_table::Cell;
 use serde_json::json;
 
-use super::bucket::parse_bucket;
 use super::index::QueryArgs;
-use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
-use crate::cli::support::object_io::preview;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, print_if_open, table};
+use crate::cli::support::object_io::{parse_bucket, preview};
+use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, note, print, print_if_open, print_json, table};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::folders::Listed;
@@ -93,7 +92,7 @@ pub(super) struct KeysArgs {
 }
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
-    let client = client(&args.connection, |_| {})?.outwaiting_rate_limits();
+    let client = client(&args.connection)?.outwaiting_rate_limits();
     let Some(path) = &args.bucket else { return list_buckets(&client, &args.connection).await };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let bucket = parse_bucket(bucket)?;
@@ -137,18 +136,23 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         }
     }
     if gaps.count() == 0 {
-        if let Some(ListCursor(next)) = options.cursor.filter(|_| args.cursor.is_some()) {
+        if args.cursor.is_some()
+            && let Some(ListCursor(next)) = options.cursor
+        {
             // A script reads this line, so it must not wrap.
             eprintln!("next page: --cursor={}", escape::field(&next));
         }
-        if let Some(hint) = args.query.hint_at_strings().filter(|_| count == 0 && is_first_page) {
+        if count == 0
+            && is_first_page
+            && let Some(hint) = args.query.hint_at_strings()
+        {
             note(&format!("note: {hint}"));
         }
         // An incomplete count is not printed, because it would look like a complete one.
         return match args.connection.output {
             _ if !args.count => Ok(()),
-            Some(Format::Json) => print(&json(&json!({ "count": count }))?),
-            _ => print(format!("{count}\n").as_bytes()),
+            Some(Format::Json) => print_json(&json!({ "count": count })),
+            _ => print(format!("{count}\n")),
         };
     }
     gaps.gaps().iter().for_each(|gap| note(&format!("note: {}", gap_line(gap))));
@@ -159,7 +163,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
 /// Prints the name of each bucket that has settings, indexes or data.
 async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<(), Failure> {
     let list = client.all_buckets(connection.timeout.max(ListOptions::default().timeout)).await;
-    let list = list.map_err(|error| Failure::from_read_error(&error))?;
+    let list = list.map_err(Failure::from_read_error)?;
     if !list.incomplete.is_empty() {
         note(&format!("note: buckets stored only on {} may be missing", list.incomplete.join(", ")));
     }
@@ -167,7 +171,7 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
         Some(Format::Json) => format!("{}\n", json!({ "bucket": bucket.bucket })),
         _ => format!("{}\n", bucket.bucket),
     };
-    print(list.buckets.iter().map(line).collect::<String>().as_bytes())
+    print(list.buckets.iter().map(line).collect::<String>())
 }
 
 /// Like [`render_page`], with folders, each key's term, and its context in JSON.
@@ -214,7 +218,7 @@ fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<
     let mut text = Vec::new();
     for document in documents {
         serde_json::to_writer(&mut text, &document)
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot encode the key as JSON: {error}"), ""))?;
+            .map_err(|error| Failure::general(format!("cannot encode the key as JSON: {error}"), ""))?;
         text.push(b'\n');
     }
     Ok(text)

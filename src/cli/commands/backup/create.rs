@@ -5,11 +5,11 @@ use clap::Args;
 use super::endpoints::remove_cut_off;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
-use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
+use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, SnapshotName, Uploader};
 use crate::cli::commands::snapshot::watch;
-use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::admin_client;
-use crate::cli::support::output::{Exit, Failure, json, note, print, size, warn};
+use crate::cli::support::output::{Failure, Format, note, print, print_json, size, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{SnapshotRequest, SnapshotView};
@@ -38,38 +38,6 @@ pub(super) struct CreateArgs {
     rate: usize,
     #[command(flatten)]
     admin: AdminArgs,
-}
-
-/// The name of a backup's snapshot: `backup-`, a hash of the URL and the backup's name, `-`, and a random number.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct SnapshotName {
-    backup: u32,
-    attempt: u32,
-}
-
-impl SnapshotName {
-    fn new(repository: &Repository, name: &str, env: &Env) -> Self {
-        let [a, b, c, d, ..] = *blake3::hash(format!("{}/{name}", repository.location).as_bytes()).as_bytes();
-        Self { backup: u32::from_be_bytes([a, b, c, d]), attempt: env.entropy.u64() as u32 }
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (backup, attempt) = text.strip_prefix("backup-")?.split_once('-')?;
-        let name =
-            Self { backup: u32::from_str_radix(backup, 16).ok()?, attempt: u32::from_str_radix(attempt, 16).ok()? };
-        (name.to_string() == text).then_some(name)
-    }
-}
-
-/// Returns whether a snapshot exists only until a backup has uploaded it.
-pub(in crate::cli::commands) fn is_temporary_snapshot(name: &str) -> bool {
-    SnapshotName::parse(name).is_some()
-}
-
-impl std::fmt::Display for SnapshotName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "backup-{:08x}-{:08x}", self.backup, self.attempt)
-    }
 }
 
 pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {
@@ -125,7 +93,7 @@ async fn check_access(client: &Client) -> Result<(), Failure> {
         Err(error) if error.code == ErrorCode::Unauthorized => {
             let next = "the files come through the client port, so set --token-file or QUORATE_TOKEN_FILE to a token \
                 from `quorate token create backup --admin --read '*'`";
-            Err(Failure { next: next.to_owned(), ..Failure::from_read_error(&error) })
+            Err(Failure::from_read_error(&error).with_next(next))
         }
         Err(error) if error.code != ErrorCode::NotKnown => Err(BackupError::Cluster(error).into()),
         _ => Ok(()),
@@ -137,7 +105,7 @@ async fn take_snapshot(client: &Client, name: SnapshotName) -> Result<SnapshotVi
     let ended = watch(client, &started.map_err(BackupError::Cluster)?.id).await?;
     ended.snapshot.ok_or_else(|| {
         let text = format!("cannot take the backup's snapshot: {}", ended.error.unwrap_or(ended.state));
-        Failure::new(Exit::Failed, text, "check `quorate status`, then run the command again")
+        Failure::general(text, "check `quorate status`, then run the command again")
     })
 }
 
@@ -155,14 +123,14 @@ async fn remove_snapshots(client: &Client, unwanted: impl Fn(SnapshotName, &Snap
 fn report(name: &str, manifest: &Manifest, uploaded: u64, output: Option<Format>) -> Result<(), Failure> {
     let bytes: u64 = manifest.parts.iter().map(|part| part.bytes()).sum();
     match output {
-        Some(Format::Json) => print(&json(&serde_json::json!({
+        Some(Format::Json) => print_json(&serde_json::json!({
             "name": name,
             "began": manifest.snapshot.began,
             "bytes": bytes,
             "uploaded_bytes": uploaded,
             "absent": absent_names(manifest),
-        }))?)?,
-        _ => print(format!("{name}\n").as_bytes())?,
+        }))?,
+        _ => print(format!("{name}\n"))?,
     }
     note(&format!("{} parts, {} in total, {} of it uploaded", manifest.parts.len(), size(bytes), size(uploaded)));
     warn_of_absent(manifest);

@@ -18,17 +18,16 @@ use serde_json::{Value, json};
 
 use super::index::BucketIndexes;
 use crate::cli::config;
-use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
-use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
+use crate::cli::support::object_io::parse_bucket;
+use crate::cli::support::output::{Failure, Format, confirm, note, print, print_as, print_json, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::holds;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
-use crate::platform::env::Env;
-use crate::protocol::types::{Bucket, Mono, parse};
+use crate::platform::env::{Deadline, Env};
+use crate::protocol::types::{Bucket, parse};
 pub(super) use args::{BUCKET, BucketArgs};
 use args::{BucketCommand, ListArgs, PurgeOrDeleteArgs, SetArgs, ShowArgs};
 use render::{exclusion_note, render_bucket, render_bucket_table};
@@ -83,10 +82,6 @@ pub(super) async fn bucket(args: BucketArgs) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn parse_bucket(name: &str) -> Result<Bucket, Failure> {
-    Bucket::new(name).map_err(|error| Failure::new(Exit::Usage, error.to_string(), BUCKET_NAME_ADVICE))
-}
-
 fn change_failure(error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
     let next = match error.code {
@@ -103,11 +98,11 @@ fn change_failure(error: &Error) -> Failure {
         ErrorCode::BadParameter => "`quorate bucket set --help` lists the valid settings",
         _ => return failure,
     };
-    Failure { next: next.into(), ..failure }
+    failure.with_next(next)
 }
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
     let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
     let listed = match client.bucket_statistics(timeout).await {
         // The node runs an older release.
@@ -121,7 +116,7 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
         }
         listed => listed,
     };
-    let listed = listed.map_err(|error| Failure::from_read_error(&error))?;
+    let listed = listed.map_err(Failure::from_read_error)?;
     if !listed.incomplete.is_empty() {
         note(&format!("note: unconfigured buckets stored only on {} may be missing", listed.incomplete.join(", ")));
     }
@@ -131,19 +126,13 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
             listed.uncounted.join(", ")
         ));
     }
-    match args.connection.output {
-        Some(Format::Json) => print(&json(&listed)?),
-        other => print(render_bucket_table(&listed, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
-    }
+    print_as(args.connection.output, &listed, |wide, paint| render_bucket_table(&listed, wide, paint))
 }
 
 async fn show(args: ShowArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
-    let details = client
-        .bucket_details(&bucket, args.connection.timeout)
-        .await
-        .map_err(|error| Failure::from_read_error(&error))?;
+    let client = client(&args.connection)?;
+    let details = client.bucket_details(&bucket, args.connection.timeout).await.map_err(Failure::from_read_error)?;
     if !details.view.configured {
         note(&format!("{bucket} is not configured: it has the cluster's defaults"));
     }
@@ -154,11 +143,8 @@ async fn show(args: ShowArgs) -> Result<(), Failure> {
 
 async fn set(args: SetArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
-    let before = client
-        .bucket_details(&bucket, args.connection.timeout)
-        .await
-        .map_err(|error| Failure::from_read_error(&error))?;
+    let client = client(&args.connection)?;
+    let before = client.bucket_details(&bucket, args.connection.timeout).await.map_err(Failure::from_read_error)?;
     let done = if before.view.configured { "changed" } else { "created" };
     let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
@@ -183,17 +169,19 @@ async fn set_until_done(
     args: &SetArgs,
     mut seen: BucketDetails,
 ) -> Result<BucketDetails, Failure> {
-    let clock = Env::real().clock;
-    let until = clock.now() + args.wait;
+    let env = Env::real();
+    let deadline = env.deadline_in(args.wait);
     let mut weakest = Outcome::Applied;
     loop {
         let guard = Precondition { matches: seen.view.etag.clone(), absent: seen.view.etag.is_none() };
         let document = apply_settings(&seen, &args.settings)?;
-        let set = retry_while_layout_busy(until, async |left| client.put_bucket(bucket, &document, &guard, left).await);
+        let set =
+            retry_while_layout_busy(deadline, async |left| client.put_bucket(bucket, &document, &guard, left).await);
         let error = match set.await {
             Ok(after) => return Ok(after),
             Err(error) => error,
         };
+
         // Another client may have made the same change.
         if error.code == ErrorCode::PreconditionFailed
             && let Ok(current) = client.bucket_details(bucket, args.connection.timeout).await
@@ -203,12 +191,13 @@ async fn set_until_done(
         {
             return Ok(current);
         }
-        if error.outcome != Outcome::Unknown || until.since(clock.now()) < 2 * RETRY_INTERVAL {
+        if error.outcome != Outcome::Unknown || deadline.left() < 2 * RETRY_INTERVAL {
             // An earlier attempt may still take effect.
             return Err(change_failure(&Error { outcome: weakest.max(error.outcome), ..error }));
         }
+
         weakest = Outcome::Unknown;
-        clock.sleep(RETRY_INTERVAL).await;
+        env.clock.sleep(RETRY_INTERVAL).await;
         // Re-read the bucket, because the failed attempt may have been applied.
         seen = client.bucket_details(bucket, args.connection.timeout).await.map_err(|_| change_failure(&error))?;
     }
@@ -216,21 +205,15 @@ async fn set_until_done(
 
 /// Retries a request until the deadline for as long as another layout change causes it to be rejected.
 async fn retry_while_layout_busy<T>(
-    until: Mono,
+    deadline: Deadline<'_>,
     operation: impl AsyncFn(Duration) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let clock = Env::real().clock;
-    loop {
-        let error = match operation(until.since(clock.now())).await {
-            Ok(view) => return Ok(view),
-            Err(error) => error,
-        };
-        let waits = matches!(error.code, ErrorCode::LayoutRefused | ErrorCode::LayoutConflict);
-        if !waits || error.outcome != Outcome::NotApplied || until.since(clock.now()) < 2 * RETRY_INTERVAL {
-            return Err(error);
-        }
-        clock.sleep(RETRY_INTERVAL).await;
-    }
+    let delay_after = |error: &Error, _| {
+        let is_busy = matches!(error.code, ErrorCode::LayoutRefused | ErrorCode::LayoutConflict);
+        let may_retry = is_busy && error.outcome == Outcome::NotApplied && deadline.left() >= 2 * RETRY_INTERVAL;
+        may_retry.then_some(RETRY_INTERVAL)
+    };
+    deadline.retry(|| operation(deadline.left()), delay_after).await
 }
 
 /// Awaits a bucket change while printing the nodes that it is waiting for.
@@ -259,28 +242,30 @@ async fn report_progress(client: &Client, bucket: &Bucket) -> Infallible {
 
 async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
-    let client = client(&args.connection, |_| {})?;
+    let client = client(&args.connection)?;
     let what = if purge { "all data in" } else { "the settings and all data of" };
     confirm(&format!("{what} bucket {bucket} will be permanently deleted on every node. Continue?"), args.yes)?;
+
+    let env = Env::real();
     let options = PurgeOptions::default().delete_settings(!purge).ignore_unreachable(args.ignore_unreachable);
-    let ended = retry_while_layout_busy(Env::real().clock.now() + args.wait, async |left| {
+    let ended = retry_while_layout_busy(env.deadline_in(args.wait), async |left| {
         client.purge_bucket_with(&bucket, options, &Precondition::default(), left).await
     });
     let mut after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
+
     // Members that have the change are listed too, until it is complete.
-    let clock = Env::real().clock;
-    let until = clock.now() + COMPLETION_WAIT;
-    while !after.waits_for.is_empty() && clock.now() < until {
-        clock.sleep(COMPLETION_WAIT / 20).await;
+    let deadline = env.deadline_in(COMPLETION_WAIT);
+    while !after.waits_for.is_empty() && deadline.pause(COMPLETION_WAIT / 20).await {
         let Ok(current) = client.bucket(&bucket, RETRY_INTERVAL).await else { break };
         after.waits_for.retain(|member| current.waits_for.contains(member));
     }
+
     report_change(&after, if purge { "emptied" } else { "deleted" });
     if !after.waits_for.is_empty() {
         warn("warning:", "writes through a member that has missed this will become stranded keys");
     }
     match args.connection.output {
-        Some(Format::Json) => print(&json(&after)?),
+        Some(Format::Json) => print_json(&after),
         _ => Ok(()),
     }
 }
@@ -297,14 +282,14 @@ fn report_change(view: &BucketView, done: &str) {
 
 fn print_bucket(details: &BucketDetails, indexes: &[String], format: Option<Format>) -> Result<(), Failure> {
     match format {
-        Some(Format::Json) => print(&json(details)?),
-        _ => print(render_bucket(details, indexes).as_bytes()),
+        Some(Format::Json) => print_json(details),
+        _ => print(render_bucket(details, indexes)),
     }
 }
 
 /// Builds the request body by applying `NAME=VALUE` settings to the bucket's current configuration.
 fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, Failure> {
-    let usage = |text: String| Failure::new(Exit::Usage, text, "`quorate bucket set --help` lists the valid settings");
+    let usage = |text: String| Failure::usage(text, "`quorate bucket set --help` lists the valid settings");
     let mut document = before.own_settings();
     for setting in settings {
         let (name, text) = setting
@@ -356,6 +341,7 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::support::output::Exit;
 
     pub(super) fn view() -> BucketView {
         BucketView {
