@@ -41,10 +41,12 @@ impl Coordinator {
         floor: Option<&SessionFloor>,
     ) -> Result<Option<quorum::ReadFloor>, Error> {
         let Some(floor) = floor.filter(|floor| floor.generation == located.generation) else { return Ok(None) };
+
         let mut owners = self.read_requirement(located, Level::All)?.members().to_vec();
         if self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
             owners.clear();
         }
+
         let mut seen = floor.seen.clone();
         // Only an owner may remove garbage-collected entries from the floor: a fallback never saw those versions.
         if self.is_synced_owner(located) || self.inner.env.buggify.breaks(bugs::NON_OWNER_PRUNES_SESSION_TOKEN) {
@@ -63,6 +65,7 @@ impl Coordinator {
         if generation.is_none_or(|generation| generation <= located.generation) {
             return Ok(());
         }
+
         let detail = format!(
             "the {what} was issued after the bucket was emptied, and this node has not received that change yet; \
          retry shortly"
@@ -77,6 +80,7 @@ impl Coordinator {
         if error.code != ErrorCode::SessionUnmet {
             return false;
         }
+
         let wait = RETRY_BACKOFF.delay(*attempt, env.entropy.u64()).max(MIN_RETRY_DELAY);
         if time_left(deadline, env.clock.now()) <= wait {
             return false;
@@ -100,10 +104,12 @@ impl Coordinator {
                 .read_from_owners(located, requirements, HintReplies::default(), options, began, deadline)
                 .await;
         };
+
         let id = located.id.clone();
         let generation = located.generation;
         let found =
             self.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await?;
+
         if covers_versions(&found, &floor.seen) || self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
             return Ok(found);
         }
@@ -123,6 +129,7 @@ impl Coordinator {
         let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
         let holders = located.possible_hint_holders();
         let hints = self.read_hints(&located, &holders, time_left(deadline, self.inner.env.clock.now()) / 2).await;
+
         // Read the owners last: a hint that was just handed off has reached its owner by now.
         let again = self.plan_read(&located, options, Some(floor))?;
         let answered = hints.answered.clone();
@@ -142,12 +149,14 @@ impl Coordinator {
         if covers_versions(&found, seen) {
             return Ok(found);
         }
+
         let silent: Vec<String> = located
             .possible_hint_holders()
             .into_iter()
             .filter(|store| !answered.contains(store))
             .map(|store| located.name(store))
             .collect();
+
         // Versions at or below the GC watermark count as gone: GC drains hints first, and expired values are dropped
         // long after expiry. This misses a hint of that age on a node that was down the whole time.
         let dropped = self.inner.replica.identity().collected(located.place.partition);
@@ -156,6 +165,7 @@ impl Coordinator {
             self.inner.metrics.sessions.gone.inc();
             return Ok(found);
         }
+
         let detail = format!(
             "no replica has the version that the session floor requires, and it may be in a hint on {}, which \
              did not respond; retry later, or read without the floor",
@@ -175,6 +185,7 @@ impl Coordinator {
     async fn read_hints_for_floor(&self, located: &ObjectRoute, owner: StoreId) -> Result<Option<Bytes>, ReplicaError> {
         let hinted = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await?;
         let Some((record, epoch)) = hinted else { return Ok(None) };
+
         if located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::FALLBACK_REMOVES_FROM_ONE_HINT)
         {
             self.store_local_hint(located, owner, record.clone(), Epoch(epoch), false).await?;

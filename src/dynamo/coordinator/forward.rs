@@ -65,6 +65,7 @@ impl Coordinator {
     ) -> Vec<StoreId> {
         let up = self.inner.peers.up();
         let distances = self.inner.peers.distances();
+
         let mut hosts: Vec<_> = located
             .stores()
             .filter(|store| located.level_means_same_on(level, *store))
@@ -86,6 +87,7 @@ impl Coordinator {
                 (preference, member.store)
             })
             .collect();
+
         // A stable sort: the order of the preference list breaks ties.
         hosts.sort_by_key(|(preference, _)| *preference);
         hosts.into_iter().map(|(_, store)| store).collect()
@@ -103,10 +105,12 @@ impl Coordinator {
         let mut last = self.no_coordinator_error(located, options.r, "read");
         let mut hosts = self.forwarding_targets(located, options.r, None).into_iter();
         let mut requests = FuturesUnordered::new();
+
         loop {
             let rest = time_left(deadline, self.inner.env.clock.now());
             let host = hosts.next().filter(|_| !rest.is_zero());
             requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
+
             let silence = async {
                 match host.filter(|_| options.hedge) {
                     Some(host) => {
@@ -120,6 +124,7 @@ impl Coordinator {
                 answered = requests.next() => answered,
                 () = silence, if hosts.len() > 0 && !rest.is_zero() => continue,
             };
+
             match answered {
                 None => return Err(last),
                 Some(Ok(found)) => return Ok(found),
@@ -189,12 +194,14 @@ impl Coordinator {
     ) -> Result<CoordinatedWrite, Error> {
         let timeout = time_left(write.deadline, self.inner.env.clock.now());
         Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
+
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for host in hosts {
             if self.inner.env.clock.now() >= write.deadline {
                 break;
             }
+
             self.inner.metrics.quorum.handovers.inc();
             match self.send_write(host, located, write).await {
                 Ok(reply) => match reply.into_body() {
@@ -278,6 +285,7 @@ impl Coordinator {
         {
             return self.with_retry_after(not_applied_error(&ReplicaError::Barred(block_reason)));
         }
+
         let detail = if located.stores().all(|store| located.level_means_same_on(level, store)) {
             format!("cannot coordinate the {what}: no owner of the key is available; check `quorate status`")
         } else {
@@ -300,6 +308,7 @@ impl Coordinator {
             // Adopting a layout needs a flush, which may hang. The caller then gets the refusal.
             let _ = self.inner.env.timeout(LAYOUT_SYNC_TIMEOUT, self.sync_layouts_with(host)).await;
         }
+
         let code = match refused.why() {
             RefusalCode::ReadOnly => ErrorCode::ReadOnly,
             RefusalCode::NoRoom => ErrorCode::DiskFull,
@@ -331,6 +340,7 @@ fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> Forwarded
         Supersedes::Seen => (Superseding::Seen, Bytes::new()),
         Supersedes::Covered(context) => (Superseding::Covered, encode_vector(context)),
     };
+
     ForwardedWrite {
         target: located.target(),
         level: plan.w.to_string(),
@@ -381,6 +391,7 @@ fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<Coord
         Some(Ok(object)) => Some(object.into()),
         Some(Err(_)) => return Err(malformed_reply_error(Outcome::Unknown)),
     };
+
     // The reply carries no GC epoch. That is safe because the result only goes to the client and is never stored.
     let epoch = Epoch::FIRST;
     let counted = counts_from_wire(&done.counted);
@@ -397,6 +408,7 @@ fn decode_write_result(
         done.record.clone().map(decode_object).transpose().map_err(|_| malformed_reply_error(Outcome::Applied))?;
     let context = decode_vector(&done.context).map_err(|_| malformed_reply_error(Outcome::Applied))?;
     let digest = Digest::from_slice(&done.digest).ok_or_else(|| malformed_reply_error(Outcome::Applied))?;
+
     Ok(CoordinatedWrite {
         context,
         generation,

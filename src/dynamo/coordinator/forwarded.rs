@@ -61,18 +61,21 @@ impl Sender {
         if !is_local(level) {
             return Ok(level);
         }
+
         let unknown = || RefusalReply::new(RefusalCode::Layout, format!("this node lacks layout {}", self.layout));
         let snapshot = coordinator.inner.layout_manager.snapshot().ok_or_else(unknown)?;
         let layout = snapshot.chain.layouts().iter().find(|layout| layout.version() == self.layout);
         let listed = layout.and_then(|layout| layout.region_of(self.store));
         let guest = listed.is_none().then(|| coordinator.inner.peers.guests().get(self.store)).flatten();
         let remote = listed.or(guest.as_ref().map(|guest| guest.region.as_str())).ok_or_else(unknown)?;
+
         let local = snapshot.region();
         if remote != local {
             let detail =
                 format!("level {level} was requested in region {remote:?} and cannot be served from region {local:?}");
             return Err(RefusalReply::new(RefusalCode::NotOwner, detail));
         }
+
         if self.has_lost_coordinator(coordinator, level) {
             return Err(RefusalReply::new(RefusalCode::NotOwner, CHANGED_REGION));
         }
@@ -163,6 +166,7 @@ impl Coordinator {
         if let Err(refused) = self.check_sender(&caller.hello) {
             return refusal_reply(refused);
         }
+
         let sender = Sender { store: caller.hello.store, layout: caller.newest_layout };
         self.serve_forwarded_write(sender, write, extended, caller.budget, caller.trace).await
     }
@@ -291,6 +295,7 @@ impl Coordinator {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
+
         let found = self.resolve_target(snapshot.newest(), target)?;
         self.locate(&found.id).map_err(|error| RefusalReply::new(RefusalCode::Stopping, error.detail))
     }
@@ -305,6 +310,7 @@ impl Coordinator {
                 "the fleet has closed the key's partition after a data loss",
             ));
         }
+
         if self.is_synced_owner(&located) {
             return Ok(located);
         }

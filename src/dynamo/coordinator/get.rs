@@ -48,6 +48,7 @@ impl Coordinator {
         let began = self.inner.env.clock.now();
         let deadline = began + options.timeout;
         let permit = self.acquire_permit(&self.inner.reads, options.timeout / 4 * 3).await?;
+
         let mut floor_attempts = 0;
         let mut layout_retry = LayoutRetry::new(self);
         let mut restart_retry = RestartRetry::new(began, deadline);
@@ -121,6 +122,7 @@ impl Coordinator {
                 Ok(()) => Box::pin(self.read_with_floor(located, requirements, options, began, deadline)).await,
                 Err(short) => Err(short),
             };
+
             match found {
                 Err(_) if self.can_retry_in_new_layout(&snapshot, deadline) => {
                     located = self.locate(&id)?.with_trace(options.trace.map(|trace| trace.id))
@@ -156,6 +158,7 @@ impl Coordinator {
             _ if options.sloppy => RepairMode::Async,
             requested => requested.unwrap_or_else(|| default_repair(&votes)),
         };
+
         // Read repair is a write, so it counts in every live layout.
         let hold = self.write_requirement(located, options.r)?;
         let floor = self.read_floor(located, floor)?;
@@ -205,6 +208,7 @@ impl Coordinator {
         deadline: Mono,
     ) -> Result<(CoordinatedRead, bool), Error> {
         let read = ReadContext { coordinator: self, options, began, deadline };
+
         let mut first_round = FirstRound::begin(self, &located, &requirements);
         if hints.answered.is_empty()
             && requirements.required.is_empty()
@@ -212,6 +216,7 @@ impl Coordinator {
         {
             return Ok((found, false));
         }
+
         // Boxed to keep the future small for reads whose replicas agree.
         Box::pin(self.merge_replies(read, first_round, Arc::new(located), requirements, hints)).await
     }
@@ -232,11 +237,13 @@ impl Coordinator {
         let mut requirements = requirements;
         let mut kept = hints;
         let mut pause = GC_RETRY_DELAY;
+
         loop {
             let sealed = match ReadAttempt::run(read, first_round, &located, requirements, kept).await? {
                 Ok(found) => return Ok(found),
                 Err(sealed) => sealed,
             };
+
             let clock = &self.inner.env.clock;
             if pause > GC_RETRY_DELAY {
                 // A second mismatch suggests that an owner was rolled back to before the seal.
@@ -244,11 +251,13 @@ impl Coordinator {
             }
             clock.sleep(pause.min(time_left(deadline, clock.now()))).await;
             pause *= 2;
+
             if time_left(deadline, clock.now()).is_zero() {
                 let detail = "the read timed out because the replicas kept responding from different tombstone GC epochs; \
                  retry the request";
                 return Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail));
             }
+
             // Query all replicas again. Sealing required every owner's mark, so none should still be in the older
             // epoch.
             (requirements, kept) = match &mut beside {

@@ -34,6 +34,7 @@ impl Coordinator {
             // The request was forwarded to an owner that learned of the change first.
             return true;
         }
+
         let up = self.inner.peers.up();
         let now = self.inner.env.clock.now();
         let oldest = &snapshot.chain.layouts()[0];

@@ -97,6 +97,7 @@ impl ObjectRoute {
             let failed = |owner| states.iter().any(|(store, state)| *store == owner && !HEALTHY_STATES.contains(state));
             error.detail += &missing_regions::describe(self.regions(), &self.route.home, self.kind(), failed);
         }
+
         let report =
             |(store, state): (StoreId, &str)| ReplicaReport { node: self.name(store), state: state.to_owned() };
         error.replicas = states.into_iter().map(report).collect();
@@ -116,6 +117,7 @@ impl ObjectRoute {
     pub(super) fn fallbacks(&self) -> Fallbacks {
         let chain = &self.snapshot.chain;
         let settings = chain.newest().settings(&self.id.bucket);
+
         let mut regions: Vec<(&str, Vec<StoreId>, Vec<StoreId>)> = Vec::new();
         for owners in self.route.live.iter().flat_map(|layout| &layout.regions) {
             let holders = owners.owners.iter().take(owners.n);
@@ -124,11 +126,13 @@ impl ObjectRoute {
                 None => regions.push((&owners.region, holders.copied().collect(), Vec::new())),
             }
         }
+
         for (region, store) in chain.fallback_stores(self.place.partition, settings) {
             if let Some((.., free)) = regions.iter_mut().find(|(candidate, ..)| *candidate == region) {
                 free.push(store);
             }
         }
+
         Fallbacks::new(regions.into_iter().map(|(_, owners, free)| (owners, free)))
     }
 

@@ -41,12 +41,14 @@ impl PredecessorQuery<'_> {
         let inner = &self.coordinator.inner;
         let storage_key = self.located.place.stored.clone();
         let query = QueryPredecessors { storage_key, actor: self.write.dot.actor.0, stamp: self.write.dot.stamp.0 };
+
         let reply = if owner == inner.me {
             answer(self.coordinator, &query)
         } else {
             let budget = self.deadline.since(inner.env.clock.now());
             inner.peers.traced(self.located.trace).send(owner, &query, budget).await.ok()?
         };
+
         match reply.context {
             Some(context) => decode_vector(&context).ok(),
             None => (self.max_age()? < Duration::from_micros(reply.none_within_us)).then(VersionVector::new),

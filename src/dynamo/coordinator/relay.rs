@@ -45,6 +45,7 @@ impl Coordinator {
         if write.record.len() < MIN_RELAYED_BYTES || self.inner.env.buggify.breaks(bugs::SKIP_RELAYS) {
             return steps;
         }
+
         // Leave most of the time for a direct send.
         let fetch_timeout = MAX_FETCH_WAIT.min(time_left / 4);
         let step = |owner, role| RelayStep { owner, role, digest: write.digest, fetch_timeout };
@@ -53,6 +54,7 @@ impl Coordinator {
             let mut owners: Vec<StoreId> =
                 region.owners.iter().copied().filter(|owner| self.can_relay(*owner)).collect();
             owners.sort_by_key(|owner| self.inner.peers.up().rank(*owner));
+
             let Some((relay, others)) = owners.split_first().filter(|(_, others)| !others.is_empty()) else { continue };
             let fetch = RelayRole::FetchFrom(Bytes::copy_from_slice(relay.as_bytes()));
             steps.push(step(*relay, RelayRole::ShareWith(u32::try_from(others.len()).unwrap_or(u32::MAX))));
@@ -83,10 +85,12 @@ impl Coordinator {
             fetch_timeout_us: u64::try_from(step.fetch_timeout.as_micros()).unwrap_or(u64::MAX),
             role: Some(step.role.clone()),
         };
+
         let peers = self.inner.peers.traced(located.trace);
         let metrics = self.inner.metrics.clone();
         let owner = step.owner;
         let skips_fallback = self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK);
+
         Box::pin(async move {
             match peers.send(owner, &message, budget).await {
                 Ok(RelayedWriteReply { reply: Some(reply) }) => {

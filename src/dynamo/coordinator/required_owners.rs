@@ -19,12 +19,14 @@ pub(crate) async fn read_including(
     let began = coordinator.inner.env.clock.now();
     let deadline = began + options.timeout;
     let permit = coordinator.acquire_permit(&coordinator.inner.reads, options.timeout / 2).await?;
+
     loop {
         let located = coordinator.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
         let snapshot = Arc::clone(&located.snapshot);
         let requirements =
             ReadRequirements { required: stores.to_vec(), ..coordinator.plan_read(&located, options, None)? };
         coordinator.check_read_available(&located, &requirements)?;
+
         let found =
             coordinator.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await;
         if found.is_ok() || !coordinator.can_retry_in_new_layout(&snapshot, deadline) {

@@ -55,6 +55,7 @@ impl Route {
                 }
             }
         }
+
         let in_layout = |(layout, settings): (&Layout, &BucketSettings)| {
             let regions = layout.regions().map(|region| {
                 let n = settings.n_in(region);
@@ -63,6 +64,7 @@ impl Route {
             });
             OwnersIn { layout: layout.version(), regions: regions.collect() }
         };
+
         let live = both().rev().map(in_layout).collect();
         Self { stores, live, home: home.into(), read, requirements: Default::default(), reads: Default::default() }
     }
@@ -79,6 +81,7 @@ impl Route {
         if self.live.len() == 1 {
             return self.write_requirement(level);
         }
+
         let make = || {
             let all = self.write_requirement(level)?;
             all.in_layout(self.read).ok_or(LevelError::NoOwners)
@@ -137,6 +140,7 @@ impl ReplicationClass {
         if let Some(known) = different.iter().find(same) {
             return Arc::clone(known);
         }
+
         let route = Arc::new(route);
         different.push(Arc::clone(&route));
         route
@@ -157,6 +161,7 @@ impl Routes {
     pub(super) fn new(known: Arc<LayoutSnapshot>) -> Self {
         let mut classes: Vec<ReplicationClass> = Vec::new();
         let mut of_bucket: BTreeMap<Bucket, usize> = BTreeMap::new();
+
         let live = known.chain.live();
         let mut class_of = |settings: Vec<&BucketSettings>| {
             classes.iter().position(|class| class.matches(&settings)).unwrap_or_else(|| {
@@ -166,6 +171,7 @@ impl Routes {
                 classes.len() - 1
             })
         };
+
         let _first = class_of(live.iter().map(|layout| &layout.spec().default_bucket).collect());
         for bucket in live.iter().flat_map(Layout::buckets_with_own_counts) {
             let class = class_of(live.iter().map(|layout| layout.settings(bucket)).collect());
@@ -174,6 +180,7 @@ impl Routes {
                 of_bucket.insert(bucket.hidden(), class);
             }
         }
+
         Self { snapshot: known, classes, of_bucket, assignments: RecentAssignments::default() }
     }
 

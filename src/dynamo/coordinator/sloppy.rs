@@ -58,15 +58,18 @@ impl Coordinator {
         if !plan.sloppy {
             return Ok(false);
         }
+
         let accepts = |store| self.accepts_write(store, plan.adds_value());
         let down: Vec<StoreId> = requirement.members().iter().copied().filter(|store| !accepts(*store)).collect();
         let enough = |mut fallbacks: Fallbacks| {
             let assignments = fallbacks.take_for_all(requirement, &down);
             requirement.feasible(|store| accepts(store) || assignments.iter().any(|(owner, _)| *owner == store)).is_ok()
         };
+
         if enough(self.fallbacks_for(located, plan)) {
             return Ok(true);
         }
+
         let up = self.inner.peers.up();
         let has_room =
             |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, plan.adds_value()) };
@@ -159,6 +162,7 @@ impl Coordinator {
         if self.inner.replica.hints().is_full() {
             return Err(self.hints_full());
         }
+
         let requirement = self.write_requirement(located, plan.w)?;
         let (up, mut down): (Vec<StoreId>, Vec<StoreId>) =
             requirement.members().iter().copied().partition(|store| self.accepts_write(*store, plan.adds_value()));
@@ -188,8 +192,10 @@ impl Coordinator {
         let me = self.inner.me;
         let fallbacks: Vec<StoreId> =
             holders.iter().copied().filter(|store| *store == me || up.is_up(*store)).collect();
+
         let requests = fallbacks.iter().map(|store| self.read_hints_from(located, *store, timeout));
         let replies = join_all(requests).await;
+
         let mut hints = HintReplies::default();
         for (store, (reply, epoch)) in fallbacks.into_iter().zip(replies) {
             hints.epoch = hints.epoch.min(epoch);
@@ -215,6 +221,7 @@ impl Coordinator {
             let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
             return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record)), None), epoch);
         }
+
         let read = Read::new(located.target(), None);
         match self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout).await {
             Ok(reply) => match reply.into_body() {
@@ -242,6 +249,7 @@ impl Coordinator {
     ) -> Result<CoordinatedRead, Error> {
         let half = time_left(deadline, self.inner.env.clock.now()) / 2;
         let hints = self.read_fallback_hints(&located, half).await;
+
         let up = self.inner.peers.up();
         let me = self.inner.me;
         let votes = &requirements.votes;
@@ -250,11 +258,13 @@ impl Coordinator {
             votes.members().iter().copied().filter(|owner| *owner != me && !up.is_up(*owner)).collect();
         let mut free = located.fallbacks().only(|store| hints.answered.contains(&store));
         let assignments = free.take_for_all(votes, &down);
+
         let counted = votes.with_fallbacks(&assignments);
         let is_reachable = |store| store == me || up.is_up(store) || hints.answered.contains(&store);
         if let Err(short) = counted.feasible(is_reachable) {
             return Err(self.unavailable_error(&located, &short));
         }
+
         self.inner.metrics.quorum.sloppy_reads.inc();
         let fallback_count = u32::try_from(assignments.len()).unwrap_or(u32::MAX);
         let floor = requirements.floor.clone();
@@ -263,6 +273,7 @@ impl Coordinator {
         let requirements = ReadRequirements { votes: counted, ..requirements };
         let mut found = self.read_from_owners(located, requirements, hints, options, began, deadline).await?;
         found.counted.sloppy = fallback_count;
+
         match floor {
             Some(floor) if !covers_versions(&found, &floor.seen) => {
                 let floor = SessionFloor { generation, seen: floor.seen };

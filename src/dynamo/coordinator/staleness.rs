@@ -34,18 +34,21 @@ impl Coordinator {
         let Some(located) = self.locate(id).ok().filter(|located| located.generation == read.generation) else {
             return;
         };
+
         let this = self.clone();
         let answer = read.object.clone();
         self.inner.env.tasks.spawn(async move {
             let have = answer.as_ref().map(|object| Bytes::copy_from_slice(&object.digest().0));
             let others = located.stores().filter(|store| *store != this.inner.me && located.route.reads_from(*store));
             let replies = join_all(others.map(|store| this.query_copy(&located, store, have.clone()))).await;
+
             let nothing = Object::new();
 let now = this.inner.env.clock.wall();
             let answer = answer.as_deref().unwrap_or(&nothing);
             let is_newer = |reply: &ReplicaReply| {
                 matches!(reply, ReplicaReply::Record(copy, _) if changes_answer(answer, copy, &located.rules, now))
             };
+
             let incomplete = replies.iter().any(|reply| matches!(reply, ReplicaReply::NoVote(_)));
             this.inner.metrics.staleness.record(level, replies.iter().any(is_newer), incomplete);
         });

@@ -235,6 +235,7 @@ impl Coordinator {
 
     pub(crate) fn locate(&self, id: &ObjectId) -> Result<ObjectRoute, Error> {
         let (known, routes) = self.member_routes()?;
+
         let layout = known.newest();
         let settings = layout.settings(&id.bucket);
         let place = Place::of(layout.grid(), id, settings.generation);
@@ -252,6 +253,7 @@ impl Coordinator {
             let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         };
+
         let layout = known.newest();
         if !known.is_member() && !known.is_guest() {
             let detail = format!("this node was removed from the cluster by layout {}", layout.version());
@@ -264,12 +266,14 @@ impl Coordinator {
     pub(super) fn routes(&self) -> Option<(Arc<LayoutSnapshot>, Arc<Routes>)> {
         let current = self.inner.layout_manager.borrow_snapshot();
         let current = current.as_ref()?;
+
         let kept = self.inner.routes.load();
         if let Some(kept) =
             kept.as_ref().filter(|kept| Arc::ptr_eq(kept.layouts(), current) || kept.layouts().routes_like(current))
         {
             return Some((Arc::clone(current), Arc::clone(kept)));
         }
+
         let routes = Arc::new(Routes::new(Arc::clone(current)));
         self.inner.routes.store(Some(Arc::clone(&routes)));
         Some((Arc::clone(current), routes))
@@ -296,6 +300,7 @@ impl Coordinator {
         if store == self.inner.me {
             return;
         }
+
         self.inner.layout_mismatches.fetch_add(1, Ordering::Relaxed);
         // The peer may have a newer layout or only newer sync progress; fetch either.
         if let Err(reason) = Box::pin(self.inner.layout_manager.catch_up(store, 0)).await {
@@ -331,14 +336,17 @@ impl Coordinator {
         self.inner.metrics.quorum.unavailable.inc();
         let up = self.inner.peers.up();
         let states = located.stores().map(|store| (store, if up.is_up(store) { "up" } else { "down" }));
+
         let newest = located.version();
         let short_in = short.layout();
         let older = match short_in {
             older if older < newest => format!(" in layout {older} (still in use until layout {newest} is complete)"),
             _ => String::new(),
         };
+
         let Unavailable { live, required, n, .. } = short;
         let detail = format!("{live} of {n} replicas are up{older} and {required} are needed; nothing was sent");
+
         let mut error = self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail));
         error.required = u32::try_from(*required).ok();
         error.answered = Some(0);
@@ -356,6 +364,7 @@ impl Coordinator {
             .filter(|store| up.is_up(*store) && !self.accepts_write(*store, true))
             .map(|store| located.name(store))
             .collect();
+
         let detail = format!(
             "only {} of the {} required replicas have space for a new value: the remaining space on {} is reserved \
              for deletes; delete data, or add disk space, or raise node.memory for an in-memory store; nothing was sent",
@@ -363,6 +372,7 @@ impl Coordinator {
             short.required,
             full.join(", ")
         );
+
         let mut error = Error::refused(ErrorCode::DiskFull, detail);
         error.required = u32::try_from(short.required).ok();
         error.n = u32::try_from(short.n).ok();

@@ -25,6 +25,7 @@ impl Coordinator {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
+
         if snapshot.chain.removed_stores().contains(&from.store) {
             let detail = "the sender was permanently removed from the cluster; stop it and empty its data directory";
             return Err(RefusalReply::new(RefusalCode::Ended, detail));
@@ -45,11 +46,13 @@ impl Coordinator {
             .map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
         let key = Key::new(target.key).map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
         let id = ObjectId::new(bucket, key);
+
         let settings = layout.settings(&id.bucket);
         if target.generation != settings.generation {
             let detail = format!("bucket generation mismatch: this node has generation {}", settings.generation);
             return Err(RefusalReply::new(RefusalCode::Layout, detail));
         }
+
         let place = Place::of(layout.grid(), &id, target.generation);
         let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         let class = layout.class_of(settings);

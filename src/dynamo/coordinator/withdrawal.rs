@@ -49,6 +49,7 @@ impl Withdrawal<'_> {
         if !Rules::DEFAULT.is_slow(age, Duration::ZERO) || inner.env.buggify.injects(Bug::NeverWithdraw) {
             return Ok(());
         }
+
         let up = inner.peers.up();
         let can_take_over = |owner: StoreId| {
             up.rank(owner) == Rank::Healthy
@@ -59,9 +60,11 @@ impl Withdrawal<'_> {
                 && located.level_means_same_on(level, owner)
                 && inner.peers.degradation().lock().has_quicker_disk(owner, age)
         };
+
         if !located.stores().any(|owner| owner != inner.me && can_take_over(owner)) {
             return Ok(());
         }
+
         let name = located.name(inner.me);
         let millis = age.as_millis();
         let detail = format!("the disk of {name} has been stalled for {millis} ms, so nothing was written; retry");
@@ -95,9 +98,11 @@ impl Withdrawal<'_> {
                 result = &mut result => return Ok(result),
                 () = alarm.sleep_until(&*env.clock, next_check) => {}
             }
+
             if next_check == deadline {
                 return Err(Interrupted::TimedOut);
             }
+
             if let Err(error) = self.check()
                 && (env.buggify.injects(Bug::WithdrawWithoutClaim) || claim.take())
             {
@@ -131,8 +136,10 @@ pub(super) async fn forward_to_healthy_owner(
     let mut hosts = coordinator.forwarding_targets(located, write.w, Some(write));
     let up = coordinator.inner.peers.up();
     hosts.retain(|host| up.rank(*host) == Rank::Healthy);
+
     let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
     let wrote = coordinator.forward_write_to(located, write, hosts, no_host).await;
+
     let was_refused = |error: &Error| {
         error.outcome == Outcome::NotApplied
             && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))

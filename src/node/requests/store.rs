@@ -39,9 +39,11 @@ impl StoreRequests {
         let keys = self.node.ensure_serving()?;
         let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
         let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
+
         let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
         admitted.confirm()?;
         self.sample_staleness(id, options, &found);
+
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
         let now = self.node.peers.clock().time_to_read(object.as_deref(), options.timeout).await?;
@@ -49,6 +51,7 @@ impl StoreRequests {
         if !siblings.is_empty() {
             self.node.metrics.quorum.siblings.observe(siblings.len() as f64);
         }
+
         let (context, floor) = tokens_of(&keys, id, generation, object.as_deref().unwrap_or(&Object::new()));
         Ok(ReadAnswer {
             siblings,
@@ -75,6 +78,7 @@ impl StoreRequests {
         // A touch is validated and routed like a put.
         let value = if request.is_touch() { Some(Value::default()) } else { request.value };
         let WriteRequest { ref id, expires_at, ref options, lookup, .. } = request;
+
         let keys = self.node.ensure_serving()?;
         check_write(value.as_ref(), options, rules.max_value)?;
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
@@ -170,6 +174,7 @@ impl StoreRequests {
         if !sampler.select(rate) {
             return;
         }
+
         let rules = self.catalog.rules_of(&id.bucket);
         let weak = options.sloppy || coordinator.is_weak_read(id, options.r, rules.w);
         if weak && sampler.admit(rate, self.node.env.clock.now()) {

@@ -79,10 +79,12 @@ impl ReadAttempt {
             floor,
             digest: Object::digest,
         };
+
         let (recorder, explain_from) = read.coordinator.recorder(read.options.explain, read.began);
         let mut fallback_replies = hints.each;
         // A hint stored on an owner does not count as that owner's response.
         fallback_replies.retain(|(store, ..)| !located.route.stores.contains(store));
+
         let mut attempt = Self {
             coordinator: read.coordinator.clone(),
             located: Arc::clone(located),
@@ -102,6 +104,7 @@ impl ReadAttempt {
             memory: RecordPermit::default(),
             hedge_memory: HedgeMemory::NotNeeded,
         };
+
         let actions = attempt.core.start(started);
         if ranking.local().is_some()
             && matches!(actions[..], [GetAction::Ask { to, .. }] if to == read.coordinator.inner.me)
@@ -112,13 +115,16 @@ impl ReadAttempt {
         for (at, event) in received {
             attempt.on_event(at, event);
         }
+
         if attempt.is_open() {
             let start_timer = || ReadTimer::start(read, &ranking, &attempt.hold, time_left(read.deadline, started));
             let timer = timer.unwrap_or_else(start_timer);
             attempt.wait_for_answer(timer).await;
         }
+
         drop((open_quorum, std::mem::take(&mut attempt.memory)));
         attempt.hedge_memory = HedgeMemory::NotNeeded;
+
         let Some(answer) = attempt.answer.take() else { return Ok(Err(attempt.epochs.sealed)) };
         let answer = answer.map(|found| Ok((found, attempt.divergent)));
         if !attempt.pending.is_empty() {
@@ -139,6 +145,7 @@ impl ReadAttempt {
             if self.pending.len() == 1 {
                 self.hedge_memory.release_unused();
             }
+
             let event = tokio::select! {
                 biased;
                 event = timer.next_event(&mut self.pending) => event,
@@ -147,11 +154,13 @@ impl ReadAttempt {
                     continue;
                 }
             };
+
             let now = self.now();
             if let Some(event) = event {
                 self.on_event(now, event);
                 continue;
             }
+
             match timer.restart(&*self.coordinator.inner.env.clock, time_left(self.deadline, now)) {
                 Due::EarlyHedge if !self.coordinator.inner.hedges.lock().spend() => {}
                 Due::EarlyHedge | Due::OverdueHedge => self.hedge(now),
@@ -197,6 +206,7 @@ impl ReadAttempt {
             let budget = if self.core.is_widened() { budget / 2 } else { budget };
             return self.pending.push(calls::ask_peer(&self.coordinator, &self.located, to, have, budget, hedge));
         };
+
         // Reading the clock has a cost, so do it only for explain.
         let now = if self.explain { self.now() } else { now };
         let actions = self.handle_event(now, event);
@@ -230,10 +240,12 @@ impl ReadAttempt {
         if !self.hedge_memory.try_reserve(&self.coordinator.inner.read_memory) {
             return;
         }
+
         let actions = self.core.on_hedge(now);
         if !actions.is_empty() {
             self.coordinator.inner.metrics.quorum.hedges.inc();
         }
+
         for action in actions {
             match action {
                 GetAction::Ask { to, have } => self.ask(now, to, have, Some(Step::start("hedge", now))),

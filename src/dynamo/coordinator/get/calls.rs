@@ -60,6 +60,7 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
         let reply = reply_of_read(Err(error), None);
         return Some(LocalReply { reply, epochs: NO_EPOCHS, memory: RecordPermit::default() });
     }
+
     let place = &located.place;
     let replica = &coordinator.inner.replica;
     // Order matters: take the epoch before reading the record, and the sealed epoch after.
@@ -67,6 +68,7 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
     let (found, digest) = replica.read_cached_with_digest(place)?;
     let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
     let memory = coordinator.inner.read_memory.local.try_keep(&found)?;
+
     let was_read = found.is_ok();
     match reply_of_read(found, digest) {
         // `load_local` reads an undecodable record again and quarantines it.
@@ -80,6 +82,7 @@ pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> Bo
     let inner = Arc::clone(&coordinator.inner);
     let place = located.place.clone();
     let validation = coordinator.validate_local_read(located);
+
     Box::pin(async move {
         let replica = &inner.replica;
         let epoch = replica.epoch(place.partition);
@@ -87,12 +90,14 @@ pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> Bo
             Ok(()) => inner.read_memory.local.load(|| replica.read_after_miss(place.clone())).await,
             Err(error) => (Err(error), RecordPermit::default()),
         };
+
         let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
         let was_read = found.is_ok();
         let reply = reply_of_read(found, None);
         if was_read && matches!(reply, ReplicaReply::NoVote(_)) {
             replica.quarantine_key(place).await;
         }
+
         Event::Loaded(LocalReply { reply, epochs, memory })
     })
 }
@@ -111,6 +116,7 @@ pub(super) fn ask_peer(
     let version = located.snapshot.read_version();
     let trace = hedge.as_ref().and_then(|hedge| Some(hedge.span.as_ref()?.trace)).or(located.trace);
     let coordinator = coordinator.clone();
+
     Box::pin(async move {
         let call = coordinator.inner.peers.traced(trace).call(to, RequestBody::Read(read), version, budget);
         let reply = call.await;
@@ -119,6 +125,7 @@ pub(super) fn ask_peer(
             Ok(reply) => reply.into_body(),
             Err(error) => return Event::Replied(to, ReplicaReply::NoVote(classify_call_error(&error)), NO_EPOCHS),
         };
+
         let epochs = match &body {
             Some(ReplyBody::Copy(copy)) => GcEpochs { epoch: Epoch(copy.epoch), sealed: Epoch(copy.sealed) },
             _ => NO_EPOCHS,

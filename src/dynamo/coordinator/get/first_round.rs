@@ -74,11 +74,13 @@ impl FirstRound {
     ) -> Option<CoordinatedRead> {
         let ReadContext { coordinator, options, began, deadline } = read;
         let env = &coordinator.inner.env;
+
         let (_, explain_from) = coordinator.recorder(options.explain, began);
         let needs_explain = |now| explain_from.is_some_and(|from| from <= now);
         if requirements.floor.is_some() || needs_explain(self.started) || env.buggify.at(unstable::NO_SHORT_READ_PATH) {
             return None;
         }
+
         let quorum = SimpleQuorum::new(&requirements.votes, &requirements.hold, self.ranking.local()?)?;
         self.local = calls::read_local(coordinator, located).map_or(LocalCopy::Uncached, LocalCopy::Read);
         let LocalCopy::Read(local) = &self.local else { return None };
@@ -87,6 +89,7 @@ impl FirstRound {
         if epochs.spans_seal() {
             return None;
         }
+
         let timeout = time_left(deadline, self.started);
         for peer in quorum.peers(self.ranking.stores()) {
             self.asked.push(peer);
@@ -95,6 +98,7 @@ impl FirstRound {
         if self.asked.len() < quorum.peer_count() {
             return None;
         }
+
         while !self.pending.is_empty() {
             let start_timer = || ReadTimer::start(read, &self.ranking, &requirements.hold, timeout);
             let event = self.timer.get_or_insert_with(start_timer).next_event(&mut self.pending).await?;
@@ -106,6 +110,7 @@ impl FirstRound {
                 }
                 _ => false,
             };
+
             if !confirms || needs_explain(now) {
                 self.received.push((now, event));
                 return None;
@@ -114,6 +119,7 @@ impl FirstRound {
                 self.received.push((now, event));
             }
         }
+
         let LocalCopy::Read(local) = std::mem::take(&mut self.local) else { return None };
         let (result, digest) = quorum.result(local.reply, &located.rules);
         Some(CoordinatedRead {
@@ -150,10 +156,12 @@ impl ReadTimer {
         if read.options.hedge {
             inner.hedges.lock().deposit();
         }
+
         let hedges = read.options.hedge && read.options.r != Level::All;
         let delays = hedges.then(|| ranking.hedge_delays(&inner.peers, quorum, timeout));
         let hedge_after = delays.map(|delays| delays.early).filter(|delay| *delay < timeout);
         let overdue = delays.map_or(timeout, |delays| delays.overdue);
+
         Self { sleep: Some(inner.env.clock.sleep(hedge_after.unwrap_or(timeout))), hedge_after, overdue }
     }
 
@@ -173,6 +181,7 @@ impl ReadTimer {
     /// waiting time has doubled, because a second replica, or the target of a read repair, may be silent too.
     pub(super) fn restart(&mut self, clock: &dyn Clock, time_left: Duration) -> Due {
         let Some(waited) = self.hedge_after else { return Due::Deadline };
+
         let next = self.overdue.max(2 * waited);
         self.hedge_after = Some(next).filter(|next| *next - waited < time_left);
         self.sleep = Some(clock.sleep(time_left.min(next - waited)));

@@ -115,6 +115,7 @@ impl ListCall {
         let inner = &self.coordinator.inner;
         let budget = self.limit.budget(time_left(deadline, inner.env.clock.now()));
         let wants_objects = list.records;
+
         let listed = if store == inner.me {
             inner.env.timeout(budget, self.list_locally(&list, budget)).await.unwrap_or(Err(NoVote::TimedOut))?
         } else {
@@ -124,6 +125,7 @@ impl ListCall {
                 () = Silence(&inner.peers).until_down(store), if budget > FAILOVER_TIME => return Err(NoVote::Unreachable),
             }
         };
+
         let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
         let from_wire =
             |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
@@ -136,6 +138,7 @@ impl ListCall {
         let peers = inner.peers.traced(self.trace);
         let read_layout = self.snapshot.read_version();
         inner.metrics.lists.asked.inc();
+
         let ScanOptions { ref range, savings, index } = self.scan;
         let request = ListInRange { list, range: range.into(), read_layout, savings, index: index.map(|id| id.0) };
         let is_plain = range.is_plain() && index.is_none();
@@ -145,6 +148,7 @@ impl ListCall {
         } else {
             Err(ExtensionError::Unsupported)
         };
+
         let body = match reply {
             Ok(reply) => reply.into_body(),
             Err(ExtensionError::Unsupported) if is_plain => {
@@ -154,6 +158,7 @@ impl ListCall {
             Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
             Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
         };
+
         match body {
             Some(ReplyBody::Listed(listed)) => Ok(listed),
             Some(ReplyBody::Refused(refused)) => {
@@ -184,6 +189,7 @@ impl ListCall {
         let ListedKey { key, digest, siblings, expired, record } = reply;
         let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
         let object = record.map(decode_object).transpose().ok()?;
+
         // In a query, only a key's first row has its record.
         let may_lack_record = self.scan.index.is_some() || self.scan.savings.omits_expired && siblings == 0;
         let is_well_formed = object.is_some() || !wants_object || may_lack_record;

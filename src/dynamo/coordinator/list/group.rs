@@ -83,6 +83,7 @@ impl<'a> GroupRead<'a> {
         let deadline = began + plan.timeout;
         let mut restart_retry = RestartRetry::new(began, deadline);
         let mut limit = CallLimit::Failover;
+
         loop {
             let Some(mut read) = Self::begin(coordinator, plan, range, deadline, limit)? else { return Ok(None) };
             let _admitted = coordinator.admit()?;
@@ -90,6 +91,7 @@ impl<'a> GroupRead<'a> {
                 Ok(page) => return Ok(Some(page)),
                 Err(error) => error,
             };
+
             let was_slow = error.code == ErrorCode::ReadTimeout || read.has_timeouts();
             if was_slow && limit.extend(time_left(deadline, coordinator.inner.env.clock.now())) {
                 continue;
@@ -116,12 +118,14 @@ impl<'a> GroupRead<'a> {
             .filter(|_| plan.bucket.parent().is_none())
             .and_then(|delimiter| range.common_group(&plan.prefix, delimiter.byte()));
         let Some(key) = group.and_then(|group| Key::new(group.to_vec()).ok()) else { return Ok(None) };
+
         let located = coordinator.locate(&ObjectId::new(plan.bucket.clone(), key))?;
         let settings = located.snapshot.newest().settings(&plan.bucket);
         if settings.delimiter() != delimiter {
             // The bucket has just been deleted.
             return Ok(None);
         }
+
         Ok(Some(Self {
             requirement: coordinator.read_requirement(&located, plan.r)?,
             rules: ListRules::new(coordinator, &located.snapshot, plan, range),
@@ -142,6 +146,7 @@ impl<'a> GroupRead<'a> {
         self.requirement
             .feasible(|store| up.is_up(store))
             .map_err(|short| coordinator.unavailable_error(&self.located, &short))?;
+
         let mut page = GroupPage { keys: Vec::new(), upto: None, layout: self.located.snapshot.read_version() };
         let mut round = Round {
             after: plan.after.clone(),
@@ -157,11 +162,13 @@ impl<'a> GroupRead<'a> {
                 Err(_) if page.upto.is_some() && self.has_timeouts() => return Ok(page),
                 replies => replies?,
             };
+
             let replicas = replies.len();
             let compared = compare(replies);
             if compared.upto.as_ref().is_some_and(|upto| *upto <= round.after) {
                 return if page.upto.is_some() { Ok(page) } else { Err(self.failure(ErrorCode::ReadTimeout, 0)) };
             }
+
             scanned += compared.keys.len();
             page.upto = compared.upto;
             let last = compared.keys.last_key_value().map(|(last, _)| last.clone());
@@ -175,13 +182,16 @@ impl<'a> GroupRead<'a> {
                     return Ok(page);
                 }
             }
+
             let has_time = time_left(deadline, coordinator.inner.env.clock.now()) > plan.timeout / 2;
             let Some(after) = page.upto.clone().filter(|_| scanned < MAX_SCANNED && has_time) else { return Ok(page) };
+
             // Later rounds can be large, so they count against the limit on concurrent pages.
             slot = slot.or_else(|| coordinator.begin_page().ok());
             if slot.is_none() {
                 return Ok(page);
             }
+
             let skipped = scanned - page.keys.len();
             let ahead = if skipped == 0 { 0 } else { (2 * skipped).clamp(SCAN_BATCH.0, SCAN_BATCH.1) };
             // A reply with objects may well reach its byte limit, and so end at another key than the others.
@@ -202,6 +212,7 @@ impl<'a> GroupRead<'a> {
         if !self.is_linearizable && entries.iter().all(|entry| entry.siblings == 0) {
             return None;
         }
+
         let found = entries.swap_remove(entries.iter().position(|entry| entry.object.is_some()).unwrap_or(0));
         let needs_read = match &found.object {
             // The replica that sends objects has left out an expired one, which therefore has no lock or promise.
@@ -212,6 +223,7 @@ impl<'a> GroupRead<'a> {
         if !is_agreed || needs_read {
             return Some(None);
         }
+
         entries.clear();
         entries.push(found);
         self.rules.join(position, entries).map(Some)
@@ -233,6 +245,7 @@ impl<'a> GroupRead<'a> {
         let mut unasked: Vec<_> = Ranking::new(self.coordinator, &self.located, &self.requirement).stores().collect();
         let up = inner.peers.up();
         unasked.retain(|store| up.is_up(*store) && self.failed.iter().all(|(failed, _)| failed != store));
+
         let mut pending = Pending::new();
         let mut awaited = Vec::new();
         let mut answered = Vec::new();
@@ -241,6 +254,7 @@ impl<'a> GroupRead<'a> {
         let mut digests = Vec::new();
         // The first replica sends objects, and so does any that is asked later, because it may replace that one.
         let mut is_first_batch = true;
+
         let began = clock.now();
         let mut hedge = self.hedge_delay(&unasked).map(|delay| clock.sleep(delay));
         loop {
@@ -250,6 +264,7 @@ impl<'a> GroupRead<'a> {
                 awaited.push(store);
             }
             is_first_batch = false;
+
             if self.requirement.feasible(|store| answered.contains(&store)).is_ok() {
                 return Ok(replies);
             }
@@ -258,6 +273,7 @@ impl<'a> GroupRead<'a> {
                 let code = if is_late { ErrorCode::ReadTimeout } else { ErrorCode::ReplicasFailed };
                 return Err(self.failure(code, answered.len() + digests.len()));
             }
+
             let reply = tokio::select! {
                 biased;
                 reply = pending.next() => reply,
@@ -277,6 +293,7 @@ impl<'a> GroupRead<'a> {
                 }
                 continue;
             };
+
             match reply.map(|reply| (PageDigest::sent_in(&reply), reply)) {
                 Ok((Some(digest), _)) => digests.push((store, digest)),
                 Ok((None, reply)) => {
@@ -291,6 +308,7 @@ impl<'a> GroupRead<'a> {
                     }
                 }
             }
+
             if let Some(first) = replies.first() {
                 for (store, digest) in digests.drain(..) {
                     if digest == PageDigest::of_keys(first) {
@@ -332,6 +350,7 @@ impl<'a> GroupRead<'a> {
             dead: true,
             ..self.plan.request(self.located.generation, round.keys, round.bytes)
         };
+
         let call =
             ListCall::new(self.coordinator, self.plan, self.range, Arc::clone(&self.located.snapshot), self.limit);
         let savings = ListSavings {
@@ -339,6 +358,7 @@ impl<'a> GroupRead<'a> {
             spare_dead_keys: SPARE_DEAD_KEYS,
             page_digest: detail == Detail::PageDigest,
         };
+
         let reply = call.with_savings(savings).send(store, list, self.deadline);
         async move {
             let reply =
@@ -352,6 +372,7 @@ impl<'a> GroupRead<'a> {
         let detail = format!(
             "only {answered} of {required} required replicas answered for the range; retry with the same cursor"
         );
+
         let mut error = self.coordinator.with_retry_after(Error::new(code, Outcome::Unknown, detail));
         error.required = u32::try_from(required).ok();
         error.answered = u32::try_from(answered).ok();

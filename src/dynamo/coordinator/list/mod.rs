@@ -201,17 +201,21 @@ impl Keys for ListRules {
         let is_equal = reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
         // A replica that lacks the key sends no entry for it.
         let is_on_all = reply.len() >= self.replies;
+
         if self.mode == ListMode::OnlyKeys {
             let is_disputed = !is_on_all || (self.can_cancel && !is_equal);
             let live = reply.into_iter().next()?;
             return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
         }
+
         if self.mode == ListMode::WithoutExpired && !is_equal && reply.iter().any(|found| found.object.is_none()) {
             let live = reply.into_iter().find(|found| found.siblings > 0)?;
             return Some(FoundKey { siblings: 0, ..live });
         }
+
         let is_chosen = self.is_majority && is_on_all && is_equal;
         let is_kept = self.mode == ListMode::WithDisputed && reply.iter().any(|found| found.siblings > 0);
+
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
         for other in reply {
@@ -223,16 +227,19 @@ impl Keys for ListRules {
                 joined = FoundKey::of(mine, self.now, joined.bytes.max(other.bytes));
             }
         }
+
         // Identical copies skipped the merge, so apply the bucket's merge rules here.
         if let Some(settled) = joined.object.as_ref().and_then(|object| object.resolved_by_lww(&self.merge)) {
             joined = FoundKey::of(settled, self.now, joined.bytes);
         }
+
         // The version of a proposal that may not be chosen must not be used in a condition.
         if let Some(object) =
             joined.object.as_ref().filter(|object| is_chosen && object.is_register() && !object.has_promise())
         {
             joined.digest = ETag::from(object.register_version()).digest;
         }
+
         if !self.values {
             joined.object = None;
         }
@@ -303,17 +310,20 @@ impl Coordinator {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
+
         let mut again = 0;
         let mut limit = CallLimit::Failover;
         loop {
             let (snapshot, routes) = self.member_routes()?;
             let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
             let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline, limit).await?;
+
             let left = time_left(deadline, self.inner.env.clock.now());
             if timed_out_replicas(&page).next().is_some() && limit.extend(left) {
                 continue;
             }
             self.check_timeouts(&mut page, left)?;
+
             if !across.is_empty() {
                 let clock = &self.inner.env.clock;
                 again += 1;
@@ -323,12 +333,14 @@ impl Coordinator {
                 }
                 mark_as_gaps(&mut page, &across, &rules());
             }
+
             if mode == ListMode::OnlyKeys
                 && page.keys.iter().filter(|(_, found)| found.siblings == 0).count() > MAX_DISPUTED
             {
                 mode = ListMode::Usual;
                 continue;
             }
+
             if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
                 continue;
             }
@@ -341,6 +353,7 @@ impl Coordinator {
         if self.inner.lists.fetch_add(1, Ordering::Relaxed) < MAX_CONCURRENT_PAGES {
             return Ok(page);
         }
+
         self.inner.metrics.quorum.overloaded.inc();
         let detail =
             format!("this node is at its limit of {MAX_CONCURRENT_PAGES} concurrent list requests; retry later");
@@ -361,6 +374,7 @@ impl Coordinator {
         if plan.r == Level::Any {
             return Err(to_error(LevelError::AnyReads));
         }
+
         let layout = snapshot.newest();
         let grid = layout.grid();
         let settings = layout.settings(&plan.bucket);
@@ -369,6 +383,7 @@ impl Coordinator {
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
         rules.replies = requirements.iter().map(|requirement| votes(requirement.groups())).max().unwrap_or(1);
+
         let joins = rules.replies > 1 && rules.mode != ListMode::OnlyKeys;
         // A linearizable key's ETag is in its record.
         let records =
@@ -376,12 +391,14 @@ impl Coordinator {
         let savings =
             ListSavings { omits_expired: joins && rules.mode == ListMode::WithoutExpired, ..ListSavings::default() };
         let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit).with_savings(savings);
+
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
         let cover = Cover::new(self.inner.me, requirements)
             .avoiding(self.inner.peers.up().avoided())
             .with_tiers(distances.tiers());
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
+
         let mut pending: Pending<(usize, ListReply)> = Pending::new();
         let mut under: PartitionEpochs = PartitionEpochs::default();
         let clock = Arc::clone(&self.inner.env.clock);
@@ -429,6 +446,7 @@ impl Coordinator {
             let detail = "too few replicas answered the list request in time; retry with the same cursor";
             Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail)
         };
+
         // A timeout is no sign of failure if the deadline shortened it, or if the replica is the local one.
         if timed_out_replicas(page).any(|store| time_left < FAILOVER_TIME || store == self.inner.me) {
             return Err(timed_out());
@@ -449,12 +467,14 @@ impl Coordinator {
             silent.sort();
             alike.entry(silent).or_default().push(partition);
         }
+
         let mut gaps: Vec<PlannedGap> =
             alike.into_iter().map(|(silent, partitions)| PlannedGap { partitions, silent }).collect();
         gaps.sort_by_key(|gap| gap.partitions.first().copied());
         if self.inner.env.buggify.breaks(bugs::LIST_HIDES_GAPS) {
             gaps.clear();
         }
+
         let lists = &self.inner.metrics.lists;
         lists.keys.inc_by(keys.len() as u64);
         lists.gaps.inc_by(gaps.iter().map(|gap| gap.partitions.len() as u64).sum());

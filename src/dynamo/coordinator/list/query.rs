@@ -105,6 +105,7 @@ impl<'a> IndexRead<'a> {
                 Err(error) => return Err(error),
             }
         }
+
         let env = &coordinator.inner.env;
         loop {
             let (snapshot, routes) = coordinator.member_routes()?;
@@ -112,6 +113,7 @@ impl<'a> IndexRead<'a> {
                 let detail = "this node has just learned that the index was dropped or its bucket purged; start again";
                 return Err(coordinator.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
             }
+
             let partitions = self.partitions(snapshot.newest());
             let shared = Some(&routes.assignments).filter(|_| partitions.len() > 1);
             let recent =
@@ -122,10 +124,12 @@ impl<'a> IndexRead<'a> {
                     .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?
                     .into(),
             };
+
             if !assignment.gaps.is_empty() && !env.buggify.injects(Bug::QueryHidesGaps) {
                 self.wait_to_retry(self.gap_error(&snapshot, &assignment)).await?;
                 continue;
             }
+
             let request = |share: &Share| {
                 let (keys, bytes) = reply_limits(rows, bytes, share.partitions.len(), partitions.len());
                 List {
@@ -146,6 +150,7 @@ impl<'a> IndexRead<'a> {
                 let is_limited_by_rows = page.upto.as_ref().is_some_and(|upto| full_at.contains(upto));
                 return Ok(Candidates { page, is_limited_by_rows });
             }
+
             if self.time_left().is_zero() {
                 let detail = "too few replicas answered the query in time; retry with the same cursor";
                 return Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail));
@@ -187,6 +192,7 @@ impl<'a> IndexRead<'a> {
             .with_index(query.index.id);
         let began = clock.now();
         let min_delay = hedge_delay(coordinator, plan, &Vec::from_iter(assignment.stores()));
+
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut pending = Pending::new();
         let mut next = Some(assignment);
@@ -201,16 +207,19 @@ impl<'a> IndexRead<'a> {
                 let awaited = assignment.stores().collect();
                 attempts.push(Attempt { assignment, awaited, replies: Vec::new(), full_at: Vec::new() });
             }
+
             let is_complete = |attempt: &Attempt| attempt.replies.len() == attempt.assignment.shares.len();
             if let Some(complete) = attempts.iter().position(is_complete) {
                 return Some(attempts.swap_remove(complete));
             }
+
             // A large page is slow on every replica, so the others get as long again as the last reply took.
             let delay = min_delay.map_or(plan.timeout, |delay| delay.max(clock.now().since(began)));
             let Ok(reply) = coordinator.inner.env.timeout(delay, pending.next()).await else {
                 next = self.hedge(snapshot.newest(), routes, &attempts, began);
                 continue;
             };
+
             let ((attempt, store, max_rows), result) = reply?;
             let attempt = &mut attempts[attempt];
             attempt.awaited.retain(|other| *other != store);
@@ -236,6 +245,7 @@ impl<'a> IndexRead<'a> {
         let mut failures = self.failures.clone();
         failures.extend(silent().map(|store| Failure { store, partition: None, reason: NoVote::TimedOut }));
         let assignment = Assignment::new(coordinator, routes, plan, self.partitions(layout), &failures).ok()?;
+
         // If a concurrent query has already succeeded without them, this one follows it at no cost.
         let recent = routes.assignments.get(plan, inner.env.clock.now());
         let is_proven = recent.is_some_and(|recent| recent.stores().all(|store| silent().all(|other| other != store)));
@@ -257,9 +267,11 @@ impl<'a> IndexRead<'a> {
             let longest = replies.iter().filter_map(|reply| reply.whole.clone()).max();
             replies.iter_mut().for_each(|reply| reply.whole.clone_from(&longest));
         }
+
         let layout = snapshot.newest();
         let rules = ListRules::new(coordinator, snapshot, plan, &query.bounds.entries);
         let is_linearizable = layout.settings(&plan.bucket).kind() == BucketKind::Linearizable;
+
         let agreed = |position: &Bytes, mut entries: Vec<FoundKey>| {
             let replicas =
                 assignment.replicas_of(layout.partition_of(&plan.bucket, &query.bounds.key_at(position)?))?;
@@ -275,6 +287,7 @@ impl<'a> IndexRead<'a> {
             }
             rules.join(position, entries)
         };
+
         let compared = compare(replies);
         let keys = compared.keys.into_iter().map(|(position, entries)| {
             let found = agreed(&position, entries);
@@ -291,6 +304,7 @@ impl<'a> IndexRead<'a> {
         if has_failed(NoVote::TimedOut) && self.limit.extend(self.time_left()) {
             return Ok(());
         }
+
         // A replica refuses while it or this node lacks the newest layout.
         let is_transient = has_failed(NoVote::Syncing) || has_failed(NoVote::Refused);
         if is_transient && clock.now().since(self.began) < BUILD_WAIT.min(self.plan.timeout / 2) {
@@ -309,10 +323,12 @@ impl<'a> IndexRead<'a> {
         } else {
             "retry with the same cursor".to_owned()
         };
+
         let detail = format!("too few replicas can answer from index {name} at r={r}; {advice}");
         let states: BTreeSet<_> = silent().map(|(store, reason)| (*store, reason.as_str())).collect();
         let report =
             |(store, state): (_, &str)| ReplicaReport { node: snapshot.chain.name(store), state: state.to_owned() };
+
         let mut error = self.coordinator.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail));
         error.replicas = states.into_iter().map(report).collect();
         error.layout = Some(snapshot.read_version());

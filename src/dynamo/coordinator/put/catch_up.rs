@@ -104,8 +104,10 @@ impl Coordinator {
         if !is_missing && !uses_expiry && !needs_lookup(&self.inner.layout_manager, located, write) {
             return Ok(());
         }
+
         let fetched =
             self.fetch_other_copies(located, self.deduplication_read_level(located, write.w), write.deadline).await;
+
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
         if restarts_key {
@@ -115,10 +117,12 @@ impl Coordinator {
                 let _ = self.fetch_other_copies(located, r, write.deadline).await;
             }
         }
+
         let needs_read = (restarts_key || uses_expiry || write.extras.first_attempt.is_some()) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
             return Ok(());
         }
+
         fetched.map_err(|cause| {
             let subject = if restarts_key || uses_expiry { "a later expiry" } else { "an earlier attempt" };
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
@@ -149,6 +153,7 @@ impl Coordinator {
         };
         let now = self.inner.env.clock.now();
         let found = self.coordinate_read(again, &options, None, now, now + half).await?;
+
         let Some(object) = found.object else { return Ok(()) };
         let record = encode_object(&object);
         if matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {

@@ -56,6 +56,7 @@ impl WriteDrivers {
             drop(queue);
             return self.tasks.spawn(write);
         }
+
         queue.writes.push(write);
         let waker = queue.waker.take();
         drop(queue);
@@ -78,6 +79,7 @@ impl Driver {
             running.extend(queue.writes.drain(..).map(|write| AssertUnwindSafe(write).catch_unwind()));
             queue.waker.get_or_insert_with(|| cx.waker().clone());
             drop(queue);
+
             while let Poll::Ready(Some(result)) = running.poll_next_unpin(cx) {
                 if let Err(panic) = result {
                     // A panic must not end the other writes, but the runtime should still see it.

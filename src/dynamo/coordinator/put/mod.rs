@@ -54,19 +54,23 @@ impl Coordinator {
         let began = self.inner.env.clock.now();
         let deadline = began + plan.timeout;
         let mut write = QuorumWrite::new(plan, extras, began, deadline);
+
         // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
         let timeout = if write.request.is_some() { write.timeout / 2 } else { write.timeout / 4 * 3 };
         let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
+
         let mut floor_attempts = 0;
         loop {
             // Register as in flight before reading the layouts; see `InFlightOps`.
             let guard = self.inner.layout_manager.in_flight().take();
             let located = self.locate(id)?.with_trace(write.trace);
             let snapshot = Arc::clone(&located.snapshot);
+
             if write.plan.shown_under.take_if(|shown| *shown < located.generation).is_some() {
                 // The bucket was emptied after the context was issued, so the context covers nothing in it.
                 write.plan.supersedes = Supersedes::Covered(VersionVector::new());
             }
+
             let wrote = self.route_write(id, located, &write, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
             // Boxed to keep the future small for writes that succeed.
@@ -89,6 +93,7 @@ impl Coordinator {
         if error.outcome != Outcome::NotApplied {
             return false;
         }
+
         if self.wait_until_retryable(error, snapshot, floor_attempts, deadline).await {
             return true;
         }
@@ -177,16 +182,20 @@ impl Coordinator {
             let detail = format!("the mode of bucket {} changed during the request; retry", located.id.bucket);
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         }
+
         let requirement = self.write_requirement(located, plan.w)?;
         requirement
             .check_durable(plan.durable as usize)
             .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
+
         let Err(short) = requirement.feasible(|store| self.accepts_write(store, plan.adds_value())) else {
             return Ok(());
         };
+
         if self.check_sloppy(located, plan, &requirement)? {
             return Ok(());
         }
+
         match requirement.feasible(|store| self.accepts_write(store, false)) {
             Ok(()) => Err(self.disk_full_error(located, &short)),
             Err(short) => Err(self.unavailable_error(located, &short)),

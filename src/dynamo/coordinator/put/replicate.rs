@@ -53,10 +53,12 @@ impl WriteTask {
         let mut alarm = Alarm::default();
         let Some(coordinated) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
         let Some(mut write) = self.send_to_owners(coordinated) else { return };
+
         write.pending.push(self.local_commit(local_write, &write.core));
         if self.plan.sloppy {
             self.replace_unavailable_owners(&mut write);
         }
+
         let mut timers = self.start_timers(alarm);
         while let Some(actions) = self.next_actions(&mut write, &mut timers).await {
             self.perform(actions, &mut write, &mut timers);
@@ -65,6 +67,7 @@ impl WriteTask {
                 break;
             }
         }
+
         let missed = write.core.missed().count();
         self.coordinator.inner.metrics.quorum.missed_owners.inc_by(missed as u64);
         self.fail_if_unanswered();
@@ -96,6 +99,7 @@ impl WriteTask {
                 Box::pin(late).await.ok()?
             }
         };
+
         match minted {
             Ok(coordinated) => Some(coordinated),
             Err(failure) => {
@@ -113,6 +117,7 @@ impl WriteTask {
         let requirement = self.coordinator.write_requirement(&self.located, self.plan.w).ok()?;
         let (recorder, explain_from) = self.coordinator.recorder(self.plan.explain, self.began);
         self.explain_from = explain_from;
+
         let env = &self.coordinator.inner.env;
         let me = self.coordinator.inner.me;
         // Simulation may delay the other sends, so that exactly W replicas have the write when it is acknowledged.
@@ -121,10 +126,12 @@ impl WriteTask {
         } else {
             usize::MAX
         };
+
         let own = self.fallback_for.is_none().then_some(me);
         let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
         let mut core = PutCore::new(requirement, self.located.stores(), self.plan.durable as usize, own, recorder)
             .sloppy(fallbacks, self.fallback_for.map(|owner| (owner, me)));
+
         let mut pending = Pending::with_capacity(self.located.route.stores.len());
         let now = env.clock.now();
         let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.deadline, now));
@@ -141,6 +148,7 @@ impl WriteTask {
                 }));
             }
         }
+
         Some(Replication { coordinated, core, pending, hints_started: Vec::new(), hints_finished: Vec::new() })
     }
 
@@ -166,6 +174,7 @@ impl WriteTask {
             .stores()
             .filter(|store| !self.coordinator.accepts_write(*store, self.plan.adds_value()))
             .collect();
+
         for action in write.core.assign_fallbacks(self.coordinator.inner.env.clock.now(), &down) {
             self.send_hint(action, &write.core, &mut write.pending, &write.coordinated);
         }
@@ -239,6 +248,7 @@ impl WriteTask {
         if failed.is_empty() || self.fallback_for.is_some() {
             return;
         }
+
         write.hints_started.extend(&failed);
         let place = self.located.place.clone();
         let digest = write.coordinated.digest;
@@ -254,6 +264,7 @@ impl WriteTask {
         if !write.core.is_decided() || write.hints_finished.len() != write.hints_started.len() {
             return false;
         }
+
         let me = self.coordinator.inner.me;
         let peers = &self.coordinator.inner.peers;
         let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !peers.up().is_up(store));
@@ -264,9 +275,11 @@ impl WriteTask {
     async fn hint_missed_owners(&self, core: &PutCore, coordinated: &VersionedWrite, hinted: &[StoreId]) {
         let me = self.coordinator.inner.me;
         let missed: Vec<StoreId> = core.missed().filter(|owner| *owner != me && !hinted.contains(owner)).collect();
+
         if self.fallback_for.is_none() {
             return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
         }
+
         for owner in missed.into_iter().filter(|owner| !core.is_hinted(*owner)) {
             let record = coordinated.record.clone();
             let epoch = coordinated.epoch;
@@ -295,11 +308,13 @@ impl WriteTask {
                 {
                     self.differing.push(from);
                 }
+
                 let mut decided = core.on_ack(now, from, &layouts, flushed);
                 let buggify = &self.coordinator.inner.env.buggify;
                 if let Some((successor, layout)) = injected_bugs::wrongly_credited_owner(buggify, &self.located, from) {
                     decided = decided.or(core.on_ack(now, successor, &[layout], flushed));
                 }
+
                 if core.is_partially_acked(from) {
                     pending.push(self.sync_after_partial_ack(from));
                 }
@@ -322,6 +337,7 @@ impl WriteTask {
                 if let Some(other) = injected_bugs::double_counted_owner(buggify, core, from) {
                     decided = decided.or(core.on_ack(now, other, &layouts, flushed));
                 }
+
                 if core.is_partially_hinted(from) {
                     let learns = self.sync_after_partial_ack(from);
                     pending.push(Box::pin(async move {
@@ -349,6 +365,7 @@ impl WriteTask {
                 if let Some(actions) = self.adopt_new_layouts(now, core) {
                     return actions;
                 }
+
                 if let Some(wait) = self.next_layout_retry_delay(from) {
                     let wait = self.coordinator.inner.env.clock.sleep(wait);
                     pending.push(Box::pin(async move {
@@ -372,14 +389,17 @@ impl WriteTask {
         if core.is_decided() || !self.coordinator.layouts_changed(&self.located.snapshot) {
             return None;
         }
+
         let located = self.coordinator.locate(&self.located.id).ok()?.with_trace(self.plan.trace);
         if located.generation != self.located.generation {
             // The record contains data from before the bucket was emptied and must not enter the new generation.
             return None;
         }
+
         // N may now be lower than the requested W. In that case, require all replicas.
         let requirement = self.coordinator.write_requirement(&located, self.plan.w);
         let requirement = requirement.or_else(|_| self.coordinator.write_requirement(&located, Level::All)).ok()?;
+
         self.coordinator.inner.metrics.layout.retries.inc();
         let owners: Vec<StoreId> = located.stores().collect();
         self.located = Arc::new(located);
@@ -393,6 +413,7 @@ impl WriteTask {
             self.layout_retries.push((store, 0));
             self.layout_retries.len() - 1
         });
+
         let attempt = self.layout_retries[index].1;
         self.layout_retries[index].1 += 1;
         (attempt < MAX_LAYOUT_RETRIES).then(|| Duration::from_millis(20 << attempt))

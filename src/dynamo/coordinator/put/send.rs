@@ -49,6 +49,7 @@ impl WriteTask {
         if to == inner.me {
             return self.write_to_local_replica(coordinated, flush);
         }
+
         let call = OwnerCall {
             coordinator: self.coordinator.clone(),
             located: Arc::clone(&self.located),
@@ -59,10 +60,12 @@ impl WriteTask {
         };
         let VersionedWrite { epoch, dot, .. } = *coordinated;
         let record = coordinated.record.clone();
+
         if let Some(step) = relays.iter().find(|step| step.owner == to) {
             let relayed = self.coordinator.send_relayed(&self.located, step, call.message(record, epoch), call.budget);
             return Box::pin(async move { call.handle_reply(relayed.await, dot).await });
         }
+
         Box::pin(async move {
             match call.send(record, epoch).await {
                 Ok(Reply { tell: Some(ReplyBody::Written(ack)), .. }) => call.acked(ack, false),
@@ -83,10 +86,12 @@ impl WriteTask {
         let epoch = coordinated.epoch;
         let coordinator = self.coordinator.clone();
         let validation = self.coordinator.validate_local_write(&self.located);
+
         Box::pin(async move {
             let inner = &coordinator.inner;
             let from = inner.me;
             let Some(layouts) = validation else { return Event::Failed { from, why: NoVote::Refused } };
+
             let merge = |record, epoch| {
                 let place = place.clone();
                 inner.replica.merge_and_compare(MergeRequest { place, record, rules, class, flush, cause, epoch })
@@ -99,6 +104,7 @@ impl WriteTask {
                 resent_unseen = coordinator.carries_unseen(&record, dot);
                 merged = merge(record, epoch).await;
             }
+
             match merged {
                 Ok(stored) => Event::Acked {
                     from,
@@ -264,6 +270,7 @@ impl OwnerCall {
             resent_unseen = self.coordinator.carries_unseen(&record, dot);
             reply = self.send(record, epoch).await;
         }
+
         let from = self.to;
         match reply.map(Reply::into_body) {
             Ok(Some(ReplyBody::Written(ack))) => self.acked(ack, resent_unseen),
@@ -288,6 +295,7 @@ impl Coordinator {
         let snapshot = layout_manager.snapshot()?;
         let owns = snapshot.can_coordinate(place.partition, &id.bucket);
         let epoch = if owns { replica.epoch(place.partition) } else { replica.unowned_epoch(place.partition) };
+
         let record = replica.read_for_recovery(place.clone()).await.ok()??;
         let covers = decode_head(&record).is_ok_and(|head| head.context.covers(dot));
         covers.then_some((record, epoch))

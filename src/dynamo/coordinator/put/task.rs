@@ -86,10 +86,12 @@ impl WriteTask {
     pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, coordinated: &VersionedWrite) {
         // From now on, a duplicate request finds its ID in the object.
         self.idempotency_claim = None;
+
         let inner = &self.coordinator.inner;
         let is_due = |from: Mono| from <= inner.env.clock.now();
         let recorder = core.recorder().filter(|_| self.explain_from.is_some_and(is_due));
         let explain = recorder.map(|recorder| recorder.explain(|store| self.located.describe(store)));
+
         let result = match action {
             PutAction::Answer(counted) => {
                 let siblings = if coordinated.object.is_mergeable() { 1 } else { coordinated.object.siblings().len() };
@@ -139,6 +141,7 @@ impl WriteTask {
             }
             PutAction::Send { .. } | PutAction::Hint { .. } => return,
         };
+
         let result = result.map(|wrote| Acknowledged { wrote, unseen: Unseen::of(self, coordinated) });
         self.respond(result);
     }

@@ -90,6 +90,7 @@ impl Unseen {
         if buggify.injects(Bug::KeepUnseenVersions) || buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
             return None;
         }
+
         Some(Box::new(Self {
             coordinator: task.coordinator.clone(),
             located: Arc::clone(&task.located),
@@ -166,6 +167,7 @@ impl Unseen {
         if !coordinator.is_synced_owner(&located) {
             return Err(Error::refused(ErrorCode::NotServing, "the coordinator no longer has the key").into());
         }
+
         if self.differing.iter().any(|owner| self.unanswered.contains(owner))
             && let Some(substitutes) = self.witnesses(&located).substitutes(&self.unanswered).await
         {
@@ -244,11 +246,13 @@ impl Unseen {
         // The siblings that a replay finds may be old, so it does not wait for them to be replaced.
         let outcome = if first.replayed { Outcome::Unknown } else { Outcome::NotApplied };
         let conflict = || Error::new(ErrorCode::WriteTimeout, outcome, "another request has also written the key");
+
         let mut context = VersionVector::new();
         for &owner in &self.differing {
             let known = self.witnesses(located).ask(owner, query.send(owner)).await;
             context.join(&known.ok_or_else(|| Failure { error: conflict(), owner: Some(owner) })?);
         }
+
         let predecessors: VersionVector = siblings.into_iter().filter(|sibling| context.covers(*sibling)).collect();
         if first.replayed && !predecessors.is_empty() { Err(conflict().into()) } else { Ok(predecessors) }
     }
@@ -257,6 +261,7 @@ impl Unseen {
     /// write may never reach it.
     async fn repair(&self, located: &ObjectRoute, merged: &Object, copies: &[Object]) -> Result<(), Failure> {
         let inner = &self.coordinator.inner;
+
         for (&owner, copy) in self.differing.iter().zip(copies) {
             if owner == inner.me || !self.other_siblings(copy).into_iter().any(|dot| merged.has_replaced(dot)) {
                 continue;
@@ -272,10 +277,12 @@ impl Unseen {
     async fn fetch(&self, located: &ObjectRoute, owner: StoreId) -> Result<Object, Failure> {
         let inner = &self.coordinator.inner;
         let failed = || Failure::of_owner(located, owner, "did not send its copy");
+
         if owner == inner.me {
             let record = inner.replica.read(located.place.clone()).await.ok().flatten();
             return record.and_then(|record| decode_object(record).ok()).ok_or_else(failed);
         }
+
         let read = RequestBody::Read(Read::for_recovery(located.target(), None));
         let budget = self.deadline.since(inner.env.clock.now());
         let call = inner.peers.traced(located.trace).call(owner, read, located.version(), budget);
@@ -287,6 +294,7 @@ impl Unseen {
             }
             _ => return Err(failed()),
         };
+
         let record = copy.record.ok_or_else(failed)?;
         let merge = MergeRequest {
             place: located.place.clone(),

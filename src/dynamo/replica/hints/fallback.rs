@@ -53,13 +53,16 @@ impl Shard {
         self.record_peer_epochs(place.partition, *sealed, Epoch::FIRST)?;
         self.check_hint_epoch(place.partition, Epoch(*epoch))?;
         let incoming = decode_object(record.clone()).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
+
         let slot = self.slot(work, *owner, &place.stored)?;
         let known = slot.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
+
         let mut object = hinted_object(known.as_ref())?;
         if !self.health.disk_space().admits(&object, &incoming, MergeCause::Written) {
             return Err(self.reject_for_disk_space());
         }
+
         let merged = object.merge(&incoming, rules);
         self.count_dot_collisions(place.partition, &merged);
         if known.is_some() && !merged.changed {
@@ -68,6 +71,7 @@ impl Shard {
             }
             return Ok(());
         }
+
         let record = if object == incoming { record.clone() } else { encode_object(&object) };
         let (epoch, tenure) = known.map_or((*epoch, 0), |known| (known.epoch.min(*epoch), known.tenure));
         self.store_hint(work, *owner, place, HintedObject { epoch, tenure, record }, *since)
@@ -82,10 +86,12 @@ impl Shard {
         checks: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_writable()?;
+
         let place = &request.place;
         let known = self.slot(work, owner, &place.stored)?.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
         let object = hinted_object(known.as_ref())?;
+
         let tenure = match known.as_ref().map_or(0, |known| known.tenure) {
             0 => self.env.entropy.u64().max(1),
             tenure => tenure,
@@ -97,6 +103,7 @@ impl Shard {
         if minted.replayed {
             return Ok(minted);
         }
+
         let epoch = minted.epoch.0;
         self.store_hint(work, owner, place, HintedObject { epoch, tenure, record: minted.record.clone() }, None)?;
         Ok(minted)
@@ -114,6 +121,7 @@ impl Shard {
         let revision = digest_of_record(&kept.record);
         let since = since.unwrap_or_else(|| self.env.clock.wall());
         let left = Hint { owed: true, revision, since, kept: Some(kept), refers: false };
+
         let grows = work.added_bytes;
         let slot = self.slot(work, owner, &place.stored)?;
         let before = slot.after.as_ref().map_or(0, |hint| hint_size(&place.stored, hint));
@@ -123,6 +131,7 @@ impl Shard {
             // Keep the existing hint and reject the new data.
             return if self.env.buggify.breaks(bugs::ACK_DROPPED_HINT) { Ok(()) } else { Err(ReplicaError::HintsFull) };
         }
+
         slot.after = Some(match slot.after.take() {
             Some(snapshot) => snapshot.merged(left),
             None => left,
@@ -155,6 +164,7 @@ impl Shard {
             if one.as_ref() == Some(&record) {
                 continue;
             }
+
             let object = decode_object(record.clone()).map_err(|_| ReplicaError::Damaged)?;
             match &mut all {
                 None => (one, all) = (Some(record), Some(object)),
@@ -165,6 +175,7 @@ impl Shard {
                 }
             }
         }
+
         if one.is_none() && self.hints.has_gaps() {
             // An unreadable range might contain this key, so do not report "not found".
             return Err(ReplicaError::HintUnreadable);

@@ -44,9 +44,11 @@ impl Replica {
     {
         self.inject_overload()?;
         let span = self.commit_span(request.flush);
+
         let (early, added) = oneshot::channel();
         let (done, committed) = oneshot::channel();
         self.send(request.place.partition, Op::AddToRegister { request: Box::new(request), phase, early, done })?;
+
         let added = added.await.unwrap_or(Err(ReplicaError::Stopping))?;
         let committed = async move {
             let _span = span;
@@ -59,16 +61,19 @@ impl Replica {
     pub(crate) async fn vote(&self, request: MergeRequest, dot: Dot) -> Result<Vote, ReplicaError> {
         self.inject_overload()?;
         let partition = request.place.partition;
+
         // An unsynced replica may have forgotten promises. It can become unsynced during the merge, too.
         let check_synced = || {
             let may_vote = self.can_serve_partition(partition) || self.inner.buggify.breaks(bugs::UNSYNCED_OWNER_VOTES);
             if may_vote { Ok(()) } else { Err(ReplicaError::Syncing) }
         };
         check_synced()?;
+
         let _span = self.commit_span(request.flush);
         let (vote, voted) = oneshot::channel();
         let (answer, committed) = oneshot::channel();
         self.send(partition, Op::Vote { request: Box::new(request), dot, vote, answer })?;
+
         committed.await.unwrap_or(Err(ReplicaError::Stopping))?;
         check_synced()?;
         voted.await.map_err(|_| ReplicaError::Stopping)
@@ -84,6 +89,7 @@ impl Shard {
     ) -> Added {
         self.check_can_start(request)?;
         let entry = self.load_for_write(loaded, request)?;
+
         let (floor, basis) = match phase {
             Phase::Prepare(floor) => {
                 // A key that was recovered between seal and drop has neither the collected ballots nor the watermark.
@@ -97,11 +103,13 @@ impl Shard {
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
             return Ok(None);
         }
+
         let added = self.assign_version(&entry.object, request, None, floor, WriteChecks::default())?;
         // A new actor may have forgotten proposals under the old one's ballot.
         if basis.is_some_and(|basis| basis.actor != added.dot.actor) {
             return Ok(None);
         }
+
         self.store_write(entry, &added, request);
         Ok(Some(added))
     }
@@ -116,10 +124,12 @@ impl Shard {
         if request.epoch >= epoch || self.env.buggify.injects(Bug::AcceptLateRenewal) {
             return Ok(());
         }
+
         let mut shortest_grace = request.rules.idempotency_window;
         if self.health.disk_space().is_memory() {
             shortest_grace = shortest_grace.min(crate::dynamo::replica::short_grace(self.drift));
         }
+
         let is_old = dot.stamp.wall() + shortest_grace / 2 < self.env.clock.wall();
         let gc_state = self.gc_states.of(request.place.partition);
         let is_marked = gc_state.is_some_and(|gc_state| gc_state.is_pending_candidate(&request.place.stored));
@@ -134,6 +144,7 @@ impl Shard {
     ) -> Result<Vote, ReplicaError> {
         self.check_not_late(request, dot)?;
         self.merge(loaded, request)?;
+
         let object = &self.load(loaded, &request.place)?.object;
         let highest = object.highest();
         let is_granted =
