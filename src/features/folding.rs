@@ -18,14 +18,14 @@ use prost::Message;
 use tracing::debug;
 
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
-use crate::dynamo::coordinator::{Coordinator, WritePlan};
+use crate::dynamo::coordinator::{Coordinator, QuorumWrite};
 use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::repair::{Priority, Worker, WorkerRegistry};
 use crate::dynamo::replica::{Inventory, ReplicaError, bucket_of, bucket_prefix, name_of};
 use crate::kv::{Error, ReadOptions, RepairMode};
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::causality::mergeable::{Command, DataType, Fold, MAX_FOLD_TIME, State};
-use crate::protocol::causality::{Object, Supersedes, decode_object};
+use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, ObjectId, PartitionId};
 
@@ -219,24 +219,8 @@ impl Folder {
         self.coordinator.get(id, &read, None).await?;
         let found = self.coordinator.get(id, &read, None).await?;
 
-        let plan = WritePlan {
-            payload: command.to_payload(env.clock.wall()),
-            ttl: None,
-            supersedes: Supersedes::Tombstones,
-            shown_under: Some(found.generation),
-            request: None,
-            w: Level::Quorum,
-            floor: None,
-            durable: 0,
-            timeout: RPC_TIMEOUT,
-            return_body: false,
-            explain: false,
-            max_siblings: u32::MAX,
-            max_object: u64::MAX,
-            sloppy: false,
-            trace: None,
-        };
-        self.coordinator.put(id, plan).await?;
+        let write = QuorumWrite::new(command.to_payload(env.clock.wall()), Level::Quorum, RPC_TIMEOUT);
+        self.coordinator.admit_write(id, QuorumWrite { shown_under: Some(found.generation), ..write }).await?;
         Ok(())
     }
 }

@@ -16,18 +16,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor, WritePlan, covers_versions};
-use super::state::{Coordinator, time_left};
-use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use super::operation::{CoordinatedRead, QuorumWrite, ReadRequirements, SessionFloor, covers_versions};
+use super::replies::quorum_error;
+use super::state::Coordinator;
+use crate::dynamo::replica::ReplicaError;
+use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{VersionVector, decode_head, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{self, Level};
-use crate::protocol::types::{Mono, ObjectId, StoreId, Trace};
+use crate::protocol::types::{Mono, ObjectId, StoreId};
 
 /// Backoff between attempts to meet a session floor.
 const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(250) };
@@ -81,13 +83,10 @@ impl Coordinator {
             return false;
         }
 
-        let wait = RETRY_BACKOFF.delay(*attempt, env.entropy.u64()).max(MIN_RETRY_DELAY);
-        if time_left(deadline, env.clock.now()) <= wait {
-            return false;
-        }
-        *attempt += 1;
-        env.clock.sleep(wait).await;
-        true
+        let wait = env.backoff(RETRY_BACKOFF, *attempt).max(MIN_RETRY_DELAY);
+        let retries = env.deadline(deadline).pause(wait).await;
+        *attempt += u32::from(retries);
+        retries
     }
 
     /// Reads from the owners. If all respond and the result does not cover the session floor, also searches hints.
@@ -95,26 +94,21 @@ impl Coordinator {
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
         let Some(floor) = requirements.floor.clone() else {
-            return self
-                .read_from_owners(located, requirements, HintReplies::default(), options, began, deadline)
-                .await;
+            return self.read_from_owners(located, requirements, HintReplies::default(), read).await;
         };
 
         let id = located.id.clone();
         let generation = located.generation;
-        let found =
-            self.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await?;
+        let found = self.read_from_owners(located, requirements, HintReplies::default(), read).await?;
 
         if covers_versions(&found, &floor.seen) || self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
             return Ok(found);
         }
         let floor = SessionFloor { generation, seen: floor.seen };
-        self.search_hints_for_floor(&id, &floor, options, began, deadline).await
+        self.search_hints_for_floor(&id, &floor, read).await
     }
 
     /// Queries every member for hints, then reads the owners again. Used when no owner's copy covers the session floor.
@@ -122,18 +116,16 @@ impl Coordinator {
         &self,
         id: &ObjectId,
         floor: &SessionFloor,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
-        let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
+        let located = read.locate(id)?;
         let holders = located.possible_hint_holders();
-        let hints = self.read_hints(&located, &holders, time_left(deadline, self.inner.env.clock.now()) / 2).await;
+        let hints = self.read_hints(&located, &holders, self.time_left(read.deadline) / 2).await;
 
         // Read the owners last: a hint that was just handed off has reached its owner by now.
-        let again = self.plan_read(&located, options, Some(floor))?;
+        let again = self.plan_read(&located, read.options, Some(floor))?;
         let answered = hints.answered.clone();
-        let found = Box::pin(self.read_from_owners(located, again, hints, options, began, deadline)).await?;
+        let found = Box::pin(self.read_from_owners(located, again, hints, read)).await?;
         self.accept_unless_hint_possible(&self.locate(id)?, &floor.seen, found, &answered)
     }
 
@@ -171,13 +163,8 @@ impl Coordinator {
              did not respond; retry later, or read without the floor",
             silent.join(", ")
         );
-        let mut error = Error::new(ErrorCode::SessionUnmet, Outcome::Unknown, detail);
-        error.required = Some(found.counted.needed);
-        error.answered = Some(found.counted.answered);
-        error.n = Some(found.counted.n);
-        error.layout = Some(found.counted.layout);
         self.inner.metrics.sessions.unmet.inc();
-        Err(error)
+        Err(quorum_error(ErrorCode::SessionUnmet, detail, found.counted))
     }
 
     /// Returns the merge of this fallback's hints for all owners. A remove in a counter, set or map affects only the
@@ -195,48 +182,74 @@ impl Coordinator {
 
     /// Updates the local copy (on a fallback, the local hint) to cover the session floor before a write gets its
     /// version. Uses at most half of the remaining time.
-    pub(super) async fn meet_floor(
-        &self,
-        located: &ObjectRoute,
-        plan: &WritePlan,
-        fallback_for: Option<StoreId>,
-        deadline: Mono,
-    ) -> Result<(), Error> {
-        let Some(floor) = plan.floor.as_ref().filter(|floor| floor.generation >= located.generation) else {
+    pub(super) async fn meet_floor(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<(), Error> {
+        let Some(floor) = write.floor.as_ref().filter(|floor| floor.generation >= located.generation) else {
             return Ok(());
         };
         self.check_generation_known(located, "floor", Some(floor.generation))?;
-        let replica = &self.inner.replica;
-        let place = located.place.clone();
-        let stored = match fallback_for {
-            None => replica.read(place).await,
-            Some(owner) => self.read_hints_for_floor(located, owner).await,
+        if self.covers_floor(located, floor, write.fallback_for).await.map_err(|fault| self.client_error(&fault))? {
+            self.inner.metrics.sessions.at_once.inc();
+            return Ok(());
+        }
+
+        let found = self.fetch_floor(located, floor, write).await?;
+        let Some(object) = found.object else { return Ok(()) };
+
+        let record = encode_object(&object);
+        let merged = match write.fallback_for {
+            Some(owner) => self.store_local_hint(located, owner, record, found.epoch, false).await,
+            None => self.inner.replica.merge(located.repair_request(record, found.epoch)).await,
         };
-        let head = stored.map_err(|fault| self.client_error(&fault))?.and_then(|record| decode_head(&record).ok());
+        merged.map(drop).map_err(|error| match error {
+            ReplicaError::TooOld(_) => {
+                let detail = "tombstone GC advanced while fetching the version that the session floor requires, so \
+                     nothing was written; retry the request";
+                Error::refused(ErrorCode::SessionUnmet, detail)
+            }
+            fault => self.client_error(&fault),
+        })
+    }
+
+    /// Returns whether the local copy, or on a fallback the local hints, already cover the floor.
+    async fn covers_floor(
+        &self,
+        located: &ObjectRoute,
+        floor: &SessionFloor,
+        fallback_for: Option<StoreId>,
+    ) -> Result<bool, ReplicaError> {
+        let replica = &self.inner.replica;
+        let stored = match fallback_for {
+            None => replica.read(located.place.clone()).await?,
+            Some(owner) => self.read_hints_for_floor(located, owner).await?,
+        };
+
         let mut seen = floor.seen.clone();
         if fallback_for.is_none() {
             replica.strip_collected_dots(&located.place, &mut seen);
         }
-        if head.map_or(seen.is_empty(), |head| head.context.covers_all(&seen)) {
-            self.inner.metrics.sessions.at_once.inc();
-            return Ok(());
-        }
-        let now = self.inner.env.clock.now();
-        let timeout = time_left(deadline, now) / 2;
-        let r = Level::One;
-        let repair = Some(RepairMode::Off);
-        let sloppy = plan.sloppy || fallback_for.is_some();
-        let options =
-            ReadOptions { r, timeout, repair, sloppy, trace: plan.trace.map(Trace::from), ..ReadOptions::default() };
-        let again = self.locate(&located.id)?.with_trace(plan.trace);
-        let read = if sloppy {
-            let requirements = self.plan_read(&again, &options, Some(floor))?;
-            self.read_sloppy(again, requirements, &options, now, now + timeout).await
+        let head = stored.and_then(|record| decode_head(&record).ok());
+        Ok(head.map_or(seen.is_empty(), |head| head.context.covers_all(&seen)))
+    }
+
+    /// Reads a state that covers a write's floor. No version has been assigned, so every failure is `NotApplied`.
+    async fn fetch_floor(
+        &self,
+        located: &ObjectRoute,
+        floor: &SessionFloor,
+        write: &QuorumWrite,
+    ) -> Result<CoordinatedRead, Error> {
+        let sloppy = write.sloppy || write.fallback_for.is_some();
+        let options = ReadOptions { sloppy, ..self.read_before(write, Level::One) };
+        let read = ReadContext::begin(self, &options);
+        let located = read.locate(&located.id)?;
+
+        let found = if sloppy {
+            let requirements = self.plan_read(&located, &options, Some(floor))?;
+            self.read_sloppy(located, requirements, read).await
         } else {
-            self.coordinate_read(again, &options, Some(floor), now, now + timeout).await
+            self.coordinate_read(located, Some(floor), read).await
         };
-        // No version has been assigned, so every failure here is `NotApplied`.
-        let found = read.map_err(|error| {
+        found.map_err(|error| {
             // Errors unrelated to the floor keep their code and message.
             if !matches!(error.code, ErrorCode::SessionUnmet | ErrorCode::ReadTimeout) {
                 return Error { outcome: Outcome::NotApplied, ..error };
@@ -246,31 +259,6 @@ impl Coordinator {
                 error.detail
             );
             Error { outcome: Outcome::NotApplied, code: ErrorCode::SessionUnmet, detail, ..error }
-        })?;
-        let Some(object) = found.object else { return Ok(()) };
-        let record = encode_object(&object);
-        let merged = match fallback_for {
-            Some(owner) => self.store_local_hint(located, owner, record, found.epoch, false).await,
-            None => {
-                let merge = MergeRequest {
-                    place: located.place.clone(),
-                    record,
-                    rules: located.rules,
-                    class: located.class,
-                    flush: false,
-                    cause: MergeCause::Repair,
-                    epoch: found.epoch,
-                };
-                replica.merge(merge).await
-            }
-        };
-        merged.map(drop).map_err(|error| match error {
-            ReplicaError::TooOld(_) => {
-                let detail = "tombstone GC advanced while fetching the version that the session floor requires, so \
-                     nothing was written; retry the request";
-                Error::refused(ErrorCode::SessionUnmet, detail)
-            }
-            fault => self.client_error(&fault),
         })
     }
 }

@@ -14,8 +14,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, WriteExtras, WritePlan};
-use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
+use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements};
+use super::replies::{is_layout_mismatch, may_succeed_elsewhere, not_applied_error};
 use super::state::{Coordinator, time_left};
 use super::withdrawal::is_withdrawn;
 use crate::dynamo::peers::{ExtensionError, Rank, Silence};
@@ -61,7 +61,7 @@ impl Coordinator {
         &self,
         located: &ObjectRoute,
         level: Level,
-        write: Option<&WritePlan>,
+        write: Option<&QuorumWrite>,
     ) -> Vec<StoreId> {
         let up = self.inner.peers.up();
         let distances = self.inner.peers.distances();
@@ -72,16 +72,16 @@ impl Coordinator {
             .filter_map(|store| located.snapshot.chain.member(store))
             .filter(|member| member.store != self.inner.me && up.is_up(member.store))
             .map(|member| {
-                let accepts = |plan: &WritePlan| {
+                let accepts = |write: &QuorumWrite| {
                     up.can_coordinate_writes(member.store)
-                        && up.accepts_writes(member.store, plan.adds_value() || plan.is_blind_delete())
+                        && up.accepts_writes(member.store, write.adds_value() || write.is_blind_delete())
                 };
                 let preference = Preference {
                     is_unsuitable: !write.is_none_or(accepts),
                     rank: up.rank(member.store),
                     is_joining: !located.route.reads_from(member.store),
                     is_departing: located.route.is_departing(member.store)
-                        && write.is_some_and(|plan| plan.may_need_second_round(located.kind())),
+                        && write.is_some_and(|write| write.may_need_second_round(located.kind())),
                     distance: distances.of(member.store),
                 };
                 (preference, member.store)
@@ -108,15 +108,15 @@ impl Coordinator {
 
         loop {
             let rest = time_left(deadline, self.inner.env.clock.now());
-            let host = hosts.next().filter(|_| !rest.is_zero());
+            let host = if rest.is_zero() { None } else { hosts.next() };
             requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
 
             let silence = async {
-                match host.filter(|_| options.hedge) {
-                    Some(host) => {
+                match host {
+                    Some(host) if options.hedge => {
                         _ = self.inner.env.timeout(rest / 2, Silence(&self.inner.peers).until_silent(host)).await
                     }
-                    None => self.inner.env.clock.sleep(rest / 2).await,
+                    _ => self.inner.env.clock.sleep(rest / 2).await,
                 }
             };
             let answered = tokio::select! {
@@ -192,42 +192,23 @@ impl Coordinator {
         mut hosts: Vec<StoreId>,
         mut last: Error,
     ) -> Result<CoordinatedWrite, Error> {
-        let timeout = time_left(write.deadline, self.inner.env.clock.now());
+        let timeout = time_left(write.deadline(), self.inner.env.clock.now());
         Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
 
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for host in hosts {
-            if self.inner.env.clock.now() >= write.deadline {
+            if self.inner.env.clock.now() >= write.deadline() {
                 break;
             }
 
             self.inner.metrics.quorum.handovers.inc();
-            match self.send_write(host, located, write).await {
-                Ok(reply) => match reply.into_body() {
-                    Some(ReplyBody::WriteDone(done)) => {
-                        return decode_write_result(&done, located.generation, write.return_body);
-                    }
-                    Some(ReplyBody::Failed(failed)) => {
-                        let error = error_of(&failed.error);
-                        // An owner that has just started, or is cut off, sees fewer replicas than the next one may.
-                        let may_succeed = error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code);
-                        if error.outcome != Outcome::NotApplied || !may_succeed {
-                            return Err(error);
-                        }
-                        if is_withdrawn(&error) {
-                            withdrawn = Some(error.clone());
-                        }
-                        last = error;
-                    }
-                    Some(ReplyBody::Refused(refused)) => {
-                        last = self.handle_forward_refusal(located, host, &refused).await
-                    }
-                    _ => return Err(malformed_reply_error(Outcome::Unknown)),
-                },
+            let body = match self.send_write(host, located, write).await {
+                Ok(reply) => reply.into_body(),
                 Err(error) if error.is_definitely_undelivered() => {
                     let detail = format!("{} could not be reached: {error}", located.name(host));
                     last = self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail));
+                    continue;
                 }
                 Err(error) => {
                     self.inner.metrics.quorum.unknown_writes.inc();
@@ -238,16 +219,35 @@ impl Coordinator {
                     );
                     return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
                 }
+            };
+
+            match body {
+                Some(ReplyBody::WriteDone(done)) => {
+                    // The write was acknowledged, so its outcome is `Applied` even if the reply is malformed.
+                    let wrote = decode_write_result(&done, located.generation, write.return_body);
+                    return wrote.ok_or_else(|| malformed_reply_error(Outcome::Applied));
+                }
+                Some(ReplyBody::Failed(failed)) => {
+                    last = error_of(&failed.error);
+                    if !may_succeed_elsewhere(&last) {
+                        return Err(last);
+                    }
+                    if is_withdrawn(&last) {
+                        withdrawn = Some(last.clone());
+                    }
+                }
+                Some(ReplyBody::Refused(refused)) => last = self.handle_forward_refusal(located, host, &refused).await,
+                _ => return Err(malformed_reply_error(Outcome::Unknown)),
             }
         }
         Err(withdrawn.unwrap_or(last))
     }
 
     async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
-        let budget = || time_left(write.deadline, self.inner.env.clock.now());
+        let budget = || time_left(write.deadline(), self.inner.env.clock.now());
         let peers = self.inner.peers.traced(located.trace);
         let message = forwarded_write_message(located, write);
-        let WriteExtras { first_attempt, lookup, expiry } = write.extras;
+        let QuorumWrite { first_attempt, lookup, expiry, .. } = *write;
         let expires_at_ms = write.payload.expires_at.map(|at| at.0);
         let first_attempt_ms = first_attempt.map(|FirstAttempt(at)| at.0);
 
@@ -334,8 +334,8 @@ fn reply_or_refusal(sent: Result<Reply, ExtensionError>, option: &str) -> Result
     }
 }
 
-fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> ForwardedWrite {
-    let (supersedes, context) = match &plan.supersedes {
+fn forwarded_write_message(located: &ObjectRoute, write: &QuorumWrite) -> ForwardedWrite {
+    let (supersedes, context) = match &write.supersedes {
         Supersedes::Tombstones => (Superseding::Tombstones, Bytes::new()),
         Supersedes::Seen => (Superseding::Seen, Bytes::new()),
         Supersedes::Covered(context) => (Superseding::Covered, encode_vector(context)),
@@ -343,26 +343,26 @@ fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> Forwarded
 
     ForwardedWrite {
         target: located.target(),
-        level: plan.w.to_string(),
-        durable: plan.durable,
+        level: write.w.to_string(),
+        durable: write.durable,
         payload: messages::Payload {
-            value: plan.payload.value.clone(),
-            content_type: plan.payload.content_type.clone(),
-            meta: plan.payload.meta.clone(),
-            written_at_ms: plan.payload.written_at.0,
-            ttl_ms: plan.ttl.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            value: write.payload.value.clone(),
+            content_type: write.payload.content_type.clone(),
+            meta: write.payload.meta.clone(),
+            written_at_ms: write.payload.written_at.0,
+            ttl_ms: write.ttl.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         },
         supersedes: supersedes.into(),
         context,
-        request_id: plan.request.map(|(id, _)| Bytes::copy_from_slice(&id.0)),
-        fingerprint: plan.request.map(|(_, fingerprint)| Bytes::copy_from_slice(&fingerprint.0)),
-        return_body: plan.return_body,
-        explain: plan.explain,
-        max_siblings: plan.max_siblings,
-        max_object: plan.max_object,
-        sloppy: plan.sloppy,
+        request_id: write.request.map(|(id, _)| Bytes::copy_from_slice(&id.0)),
+        fingerprint: write.request.map(|(_, fingerprint)| Bytes::copy_from_slice(&fingerprint.0)),
+        return_body: write.return_body,
+        explain: write.explain,
+        max_siblings: write.max_siblings,
+        max_object: write.max_object,
+        sloppy: write.sloppy,
         // A floor from an older bucket generation is always met.
-        floor: plan
+        floor: write
             .floor
             .as_ref()
             .filter(|floor| floor.generation == located.generation)
@@ -386,34 +386,28 @@ pub(crate) fn explain_of(json: &Bytes) -> Option<Explain> {
 
 fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<CoordinatedRead, Error> {
     let digest = done.record.as_deref().map(digest_of_record);
-    let object = match done.record.map(decode_object) {
-        None => None,
-        Some(Ok(object)) => Some(object.into()),
-        Some(Err(_)) => return Err(malformed_reply_error(Outcome::Unknown)),
-    };
+    let object = done.record.map(decode_object).transpose().map_err(|_| malformed_reply_error(Outcome::Unknown))?;
 
     // The reply carries no GC epoch. That is safe because the result only goes to the client and is never stored.
     let epoch = Epoch::FIRST;
     let counted = counts_from_wire(&done.counted);
-    Ok(CoordinatedRead { object, digest, epoch, generation, counted, explain: explain_of(&done.explain) })
+    Ok(CoordinatedRead {
+        object: object.map(Into::into),
+        digest,
+        epoch,
+        generation,
+        counted,
+        explain: explain_of(&done.explain),
+    })
 }
 
-fn decode_write_result(
-    done: &messages::WriteDone,
-    generation: u64,
-    return_body: bool,
-) -> Result<CoordinatedWrite, Error> {
-    // The write was acknowledged, so its outcome is `Applied` even if the reply is malformed.
-    let object =
-        done.record.clone().map(decode_object).transpose().map_err(|_| malformed_reply_error(Outcome::Applied))?;
-    let context = decode_vector(&done.context).map_err(|_| malformed_reply_error(Outcome::Applied))?;
-    let digest = Digest::from_slice(&done.digest).ok_or_else(|| malformed_reply_error(Outcome::Applied))?;
-
-    Ok(CoordinatedWrite {
-        context,
+fn decode_write_result(done: &messages::WriteDone, generation: u64, return_body: bool) -> Option<CoordinatedWrite> {
+    let object = done.record.clone().map(decode_object).transpose().ok()?;
+    Some(CoordinatedWrite {
+        context: decode_vector(&done.context).ok()?,
         generation,
-        object: object.filter(|_| return_body),
-        digest,
+        object: if return_body { object } else { None },
+        digest: Digest::from_slice(&done.digest)?,
         siblings: done.siblings,
         alone: done.alone,
         expires_at: done.expires_at_ms.map(Wall),

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::validation::{malformed, refusal_reply, replica_error_reply};
+use super::get::ReadContext;
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedWrite, QuorumWrite, SessionFloor};
+use super::state::Coordinator;
+use super::validation::{malformed_refusal, refusal_reply, replica_error_reply};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{QuorumWrite, SessionFloor, WriteExtras, WritePlan};
-use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode};
@@ -18,28 +19,23 @@ use crate::platform::transport::messages::expiring_write::ExpiringWrite;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
 use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
-    Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
+    self, Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
     Superseding, Target, WriteDone,
 };
 use crate::protocol::causality::{
-    Fingerprint, Payload, RecordError, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
+    ExpiryChange, Fingerprint, Payload, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
 };
-use crate::protocol::quorum::Level;
-use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
 use crate::protocol::types::{StoreId, Trace, TraceId, Wall};
 
 /// The parts of a forwarded write that only extension messages have.
 #[derive(Clone, Copy, Default)]
 pub(in crate::dynamo) struct Extended {
-    expires_at: Option<Wall>,
-    extras: WriteExtras,
-}
-
-impl Extended {
-    fn of(expires_at_ms: Option<u64>, first_attempt_ms: Option<u64>) -> Self {
-        let first_attempt = first_attempt_ms.map(|at| FirstAttempt(Wall(at)));
-        Self { expires_at: expires_at_ms.map(Wall), extras: WriteExtras { first_attempt, ..WriteExtras::default() } }
-    }
+    expires_at_ms: Option<u64>,
+    first_attempt_ms: Option<u64>,
+    lookup: AttemptLookup,
+    expiry: ExpiryChange,
 }
 
 const CHANGED_REGION: &str = "the coordinator has moved to another region";
@@ -56,8 +52,7 @@ impl Sender {
     /// Parses an operation's level and rejects it if it would mean another region here. The sender's own check is not
     /// enough: its layout may be outdated, and older releases do not check.
     fn parse_level(self, coordinator: &Coordinator, level: &str) -> Result<Level, RefusalReply> {
-        let level: Level =
-            level.parse().map_err(|_| RefusalReply::new(RefusalCode::Malformed, "unknown consistency level"))?;
+        let level: Level = level.parse().map_err(|_| malformed_refusal("unknown consistency level"))?;
         if !is_local(level) {
             return Ok(level);
         }
@@ -66,7 +61,7 @@ impl Sender {
         let snapshot = coordinator.inner.layout_manager.snapshot().ok_or_else(unknown)?;
         let layout = snapshot.chain.layouts().iter().find(|layout| layout.version() == self.layout);
         let listed = layout.and_then(|layout| layout.region_of(self.store));
-        let guest = listed.is_none().then(|| coordinator.inner.peers.guests().get(self.store)).flatten();
+        let guest = if listed.is_none() { coordinator.inner.peers.guests().get(self.store) } else { None };
         let remote = listed.or(guest.as_ref().map(|guest| guest.region.as_str())).ok_or_else(unknown)?;
 
         let local = snapshot.region();
@@ -102,62 +97,59 @@ impl Coordinator {
         read: ForwardedRead,
         budget: Duration,
         trace: Option<TraceId>,
-    ) -> Reply {
-        let began = self.inner.env.clock.now();
-        let r = match sender.parse_level(self, &read.level) {
-            Ok(level) => level,
-            Err(refused) => return refusal_reply(refused),
-        };
-        let repair = match read.repair.as_str() {
-            "sync" => Some(RepairMode::Sync),
-            "async" => Some(RepairMode::Async),
-            "off" => Some(RepairMode::Off),
-            _ => None,
-        };
-        let hedge = read.hedge;
-        let explain = read.explain;
+    ) -> Result<Reply, RefusalReply> {
         let options = ReadOptions {
-            r,
+            r: sender.parse_level(self, &read.level)?,
             timeout: budget,
-            repair,
-            hedge,
-            explain,
+            repair: match read.repair.as_str() {
+                "sync" => Some(RepairMode::Sync),
+                "async" => Some(RepairMode::Async),
+                "off" => Some(RepairMode::Off),
+                _ => None,
+            },
+            hedge: read.hedge,
+            explain: read.explain,
             trace: trace.map(Trace::from),
             ..ReadOptions::default()
         };
-        let floor = match decode_floor(read.floor.as_deref(), read.target.generation) {
-            Ok(floor) => floor,
-            Err(error) => return malformed(error.to_string()),
-        };
-        let located = match self.locate_as_owner(read.target) {
-            Ok(located) => located.with_trace(trace),
-            Err(refused) => return refusal_reply(refused),
-        };
-        match self.coordinate_read(located, &options, floor.as_ref(), began, began + budget).await {
-            Ok(_) if sender.has_lost_coordinator(self, r) => Reply::refused(RefusalCode::NotOwner, CHANGED_REGION),
+        let floor = decode_floor(read.floor.as_deref(), read.target.generation)?;
+        let located = self.locate_as_owner(read.target)?.with_trace(trace);
+
+        Ok(match self.coordinate_read(located, floor.as_ref(), ReadContext::begin(self, &options)).await {
+            Ok(_) if sender.has_lost_coordinator(self, options.r) => {
+                Reply::refused(RefusalCode::NotOwner, CHANGED_REGION)
+            }
             Ok(found) => Reply::new(ReplyBody::ReadDone(ReadDone {
                 record: found.object.map(|object| encode_object(&object)),
                 counted: counted_message(found.counted),
                 explain: explain_json(found.explain.as_ref()),
             })),
             Err(error) => client_error_reply(&error),
-        }
+        })
     }
 
     /// Registers the handlers for forwarded writes that need an extension message.
     pub(crate) fn serve_extended_writes(&self) {
-        self.inner.peers.register(self.clone(), |this, caller, message: ExpiringWrite| {
-            Self::serve_extended_write(this, caller, message.write, Extended::of(Some(message.expires_at_ms), None))
+        self.inner.peers.register(self.clone(), |this, caller, ExpiringWrite { write, expires_at_ms }| {
+            this.serve_extended_write(
+                caller,
+                write,
+                Extended { expires_at_ms: Some(expires_at_ms), ..Extended::default() },
+            )
         });
-        self.inner.peers.register(self.clone(), |this, caller, message: RetriedWrite| {
-            let extended = Extended::of(message.expires_at_ms, Some(message.first_attempt_ms));
-            Self::serve_extended_write(this, caller, message.write, extended)
-        });
+        self.inner.peers.register(
+            self.clone(),
+            |this, caller, RetriedWrite { write, expires_at_ms, first_attempt_ms }| {
+                let extended =
+                    Extended { expires_at_ms, first_attempt_ms: Some(first_attempt_ms), ..Extended::default() };
+                this.serve_extended_write(caller, write, extended)
+            },
+        );
         self.inner.peers.register(self.clone(), |this, caller, message: ExtendedWrite| {
-            let mut extended = Extended::of(message.expires_at_ms, message.first_attempt_ms);
-            extended.extras.lookup = message.lookup();
-            extended.extras.expiry = message.expiry();
-            Self::serve_extended_write(this, caller, message.write, extended)
+            let ExtendedWrite { expires_at_ms, first_attempt_ms, .. } = message;
+            let extended =
+                Extended { expires_at_ms, first_attempt_ms, lookup: message.lookup(), expiry: message.expiry() };
+            this.serve_extended_write(caller, message.write, extended)
         });
     }
 
@@ -168,133 +160,121 @@ impl Coordinator {
         }
 
         let sender = Sender { store: caller.hello.store, layout: caller.newest_layout };
-        self.serve_forwarded_write(sender, write, extended, caller.budget, caller.trace).await
+        self.serve_forwarded_write(sender, write, extended, caller.budget, caller.trace)
+            .await
+            .unwrap_or_else(refusal_reply)
     }
 
+    /// Coordinates a forwarded write as an owner or, if it is sloppy, as a fallback.
     pub(in crate::dynamo) async fn serve_forwarded_write(
         &self,
         sender: Sender,
-        write: ForwardedWrite,
-        Extended { expires_at, mut extras }: Extended,
+        message: ForwardedWrite,
+        extended: Extended,
         budget: Duration,
         trace: Option<TraceId>,
-    ) -> Reply {
-        let began = self.inner.env.clock.now();
-        let supersedes = match write.supersedes() {
-            Superseding::Tombstones => Supersedes::Tombstones,
-            Superseding::Seen => Supersedes::Seen,
-            Superseding::Covered => match decode_vector(&write.context) {
-                Ok(context) => Supersedes::Covered(context),
-                Err(error) => return malformed(error.to_string()),
-            },
-        };
-        let floor = match decode_floor(write.floor.as_deref(), write.target.generation) {
-            Ok(floor) => floor,
-            Err(error) => return malformed(error.to_string()),
-        };
-        let half = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| <[u8; 16]>::try_from(&bytes[..])).transpose();
-        let (Ok(id), Ok(fingerprint)) = (half(&write.request_id), half(&write.fingerprint)) else {
-            return malformed("a request ID must be 16 bytes");
-        };
-        let w = match sender.parse_level(self, &write.level) {
-            Ok(level) => level,
-            Err(refused) => return refusal_reply(refused),
-        };
+    ) -> Result<Reply, RefusalReply> {
+        let target = message.target.clone();
+        let mut write = self.decode_write(sender, message, extended, budget, trace)?;
+
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = self.inner.layout_manager.in_flight().take();
-        let (located, owns) = match self.locate_as_owner(write.target.clone()) {
-            Ok(located) => (located, true),
-            Err(refused) if write.sloppy && refused.why() == RefusalCode::NotOwner => {
-                match self.locate_target(write.target) {
-                    Ok(located) => (located, false),
-                    Err(refused) => return refusal_reply(refused),
-                }
-            }
-            Err(refused) => return refusal_reply(refused),
+        let located = self.locate_target(target)?.with_trace(trace);
+        let owns = match self.check_owner(&located) {
+            Ok(()) => true,
+            Err(refused) if write.sloppy && refused.why() == RefusalCode::NotOwner => false,
+            Err(refused) => return Err(refused),
         };
-        let plan = WritePlan {
-            payload: Payload {
-                value: write.payload.value,
-                content_type: write.payload.content_type,
-                meta: write.payload.meta,
-                written_at: Wall(write.payload.written_at_ms),
-                expires_at,
-            },
-            ttl: write.payload.ttl_ms.map(Duration::from_millis),
-            supersedes,
-            shown_under: None,
-            floor,
-            request: id.zip(fingerprint).map(|(id, fingerprint)| (RequestId(id), Fingerprint(fingerprint))),
-            w,
-            durable: write.durable,
-            timeout: budget,
-            return_body: write.return_body,
-            explain: write.explain,
-            max_siblings: write.max_siblings,
-            max_object: write.max_object,
-            sloppy: write.sloppy,
-            trace,
-        };
-        let located = located.with_trace(trace);
-        if let Err(error) = self.check_write(&located, &plan) {
-            return client_error_reply(&error);
+
+        if let Err(error) = self.check_write(&located, &write) {
+            return Ok(client_error_reply(&error));
         }
-        let fallback_for = if owns {
-            None
-        } else {
-            match self.choose_hint_target(&located, &plan, None) {
-                Ok(owner) => Some(owner),
-                Err(error) => return client_error_reply(&error),
+        if !owns {
+            match self.choose_hint_target(&located, &write, None) {
+                Ok(owner) => write.fallback_for = Some(owner),
+                Err(error) => return Ok(client_error_reply(&error)),
             }
-        };
+        }
         if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
-            return replica_error_reply(&ReplicaError::Barred(block_reason));
+            return Ok(replica_error_reply(&ReplicaError::Barred(block_reason)));
         }
         let admitted = match self.admit() {
             // A stop waits for this slot, so it must last through a second round.
             Ok(admitted) => Arc::new(admitted),
-            Err(error) => return client_error_reply(&error),
+            Err(error) => return Ok(client_error_reply(&error)),
         };
-        let delayed_since = self.delayed_since(&plan);
-        extras.first_attempt = extras.first_attempt.or(delayed_since);
-        let write = QuorumWrite { fallback_for, ..QuorumWrite::new(plan, extras, began, began + budget) };
-        match self.coordinate_write(located, write, (Arc::clone(&admitted), guard)).await {
+
+        let delayed_since = self.delayed_since(&write);
+        write.first_attempt = write.first_attempt.or(delayed_since);
+        let w = write.w;
+        Ok(match self.coordinate_write(located, write, (Arc::clone(&admitted), guard)).await {
             Ok(_) if sender.has_lost_coordinator(self, w) => {
                 let detail = format!("{CHANGED_REGION}; the write may still have been applied");
                 client_error_reply(&Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
             }
-            Ok(wrote) => Reply::new(ReplyBody::WriteDone(WriteDone {
-                record: wrote.object.as_ref().map(encode_object),
-                digest: Bytes::copy_from_slice(&wrote.digest.0),
-                siblings: wrote.siblings,
-                alone: wrote.alone,
-                replayed: wrote.replayed,
-                counted: counted_message(wrote.counted),
-                explain: explain_json(wrote.explain.as_ref()),
-                context: encode_vector(&wrote.context),
-                expires_at_ms: wrote.expires_at.map(|at| at.0),
-            })),
+            Ok(wrote) => write_reply(&wrote),
             // If the sender still waits, the write only looks late, because the clocks differ.
             Err(error) if delayed_since.is_some() && error.reason() == Some(ErrorReason::RetryTooOld) => {
                 Reply::refused(RefusalCode::ClockDrift, "by this node's clock, the request arrived after its deadline")
             }
             Err(error) => client_error_reply(&error),
-        }
+        })
+    }
+
+    fn decode_write(
+        &self,
+        sender: Sender,
+        message: ForwardedWrite,
+        extended: Extended,
+        budget: Duration,
+        trace: Option<TraceId>,
+    ) -> Result<QuorumWrite, RefusalReply> {
+        let supersedes = match message.supersedes() {
+            Superseding::Tombstones => Supersedes::Tombstones,
+            Superseding::Seen => Supersedes::Seen,
+            Superseding::Covered => Supersedes::Covered(decode_vector(&message.context).map_err(malformed_refusal)?),
+        };
+        let floor = decode_floor(message.floor.as_deref(), message.target.generation)?;
+        let half = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| <[u8; 16]>::try_from(&bytes[..])).transpose();
+        let (Ok(id), Ok(fingerprint)) = (half(&message.request_id), half(&message.fingerprint)) else {
+            return Err(malformed_refusal("a request ID must be 16 bytes"));
+        };
+        let w = sender.parse_level(self, &message.level)?;
+
+        let messages::Payload { value, content_type, meta, written_at_ms, ttl_ms } = message.payload;
+        let expires_at = extended.expires_at_ms.map(Wall);
+        let payload = Payload { value, content_type, meta, written_at: Wall(written_at_ms), expires_at };
+        Ok(QuorumWrite {
+            ttl: ttl_ms.map(Duration::from_millis),
+            expiry: extended.expiry,
+            supersedes,
+            floor,
+            request: id.map(RequestId).zip(fingerprint.map(Fingerprint)),
+            first_attempt: extended.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
+            lookup: extended.lookup,
+            durable: message.durable,
+            sloppy: message.sloppy,
+            max_siblings: message.max_siblings,
+            max_object: message.max_object,
+            return_body: message.return_body,
+            explain: message.explain,
+            trace,
+            began: self.now(),
+            ..QuorumWrite::new(payload, w, budget)
+        })
     }
 
     /// Returns the time at which the sender received a write, if it may have given up, so that the client has retried.
-    fn delayed_since(&self, plan: &WritePlan) -> Option<FirstAttempt> {
-        plan.request?;
-        let received = plan.payload.written_at;
+    fn delayed_since(&self, write: &QuorumWrite) -> Option<FirstAttempt> {
+        write.request?;
+        let received = write.payload.written_at;
         let env = &self.inner.env;
-        let is_late = received + plan.timeout < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
+        let is_late = received + write.timeout < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
         is_late.then(|| FirstAttempt::of_age(Duration::ZERO, received, self.inner.replica.max_clock_drift()))
     }
 
     fn locate_target(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
-        let Some(snapshot) = self.inner.layout_manager.snapshot() else {
-            return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
-        };
+        let snapshot = self.snapshot_for_peer()?;
 
         let found = self.resolve_target(snapshot.newest(), target)?;
         self.locate(&found.id).map_err(|error| RefusalReply::new(RefusalCode::Stopping, error.detail))
@@ -303,6 +283,11 @@ impl Coordinator {
     /// Locates the object and checks that this node can coordinate it. A forwarded operation is never forwarded again.
     pub(crate) fn locate_as_owner(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
         let located = self.locate_target(target)?;
+        self.check_owner(&located)?;
+        Ok(located)
+    }
+
+    fn check_owner(&self, located: &ObjectRoute) -> Result<(), RefusalReply> {
         if located.snapshot.newest().is_closed(&located.id.bucket, located.place.partition) {
             // The sender has not seen the loss yet, and would pass on whatever is left.
             return Err(RefusalReply::new(
@@ -311,8 +296,8 @@ impl Coordinator {
             ));
         }
 
-        if self.is_synced_owner(&located) {
-            return Ok(located);
+        if self.is_synced_owner(located) {
+            return Ok(());
         }
         if located.stores().any(|store| store == self.inner.me) {
             return Err(RefusalReply::new(RefusalCode::Syncing, ReplicaError::Syncing.to_string()));
@@ -321,14 +306,28 @@ impl Coordinator {
     }
 }
 
+fn write_reply(wrote: &CoordinatedWrite) -> Reply {
+    Reply::new(ReplyBody::WriteDone(WriteDone {
+        record: wrote.object.as_ref().map(encode_object),
+        digest: Bytes::copy_from_slice(&wrote.digest.0),
+        siblings: wrote.siblings,
+        alone: wrote.alone,
+        replayed: wrote.replayed,
+        counted: counted_message(wrote.counted),
+        explain: explain_json(wrote.explain.as_ref()),
+        context: encode_vector(&wrote.context),
+        expires_at_ms: wrote.expires_at.map(|at| at.0),
+    }))
+}
+
 fn client_error_reply(error: &Error) -> Reply {
     let error = serde_json::to_vec(error).unwrap_or_default();
     Reply::new(ReplyBody::Failed(Failed { error: error.into() }))
 }
 
 /// Decodes a forwarded operation's session floor, which belongs to the target's bucket generation.
-fn decode_floor(bytes: Option<&[u8]>, generation: u64) -> Result<Option<SessionFloor>, RecordError> {
-    let seen = bytes.map(decode_vector).transpose()?;
+fn decode_floor(bytes: Option<&[u8]>, generation: u64) -> Result<Option<SessionFloor>, RefusalReply> {
+    let seen = bytes.map(decode_vector).transpose().map_err(malformed_refusal)?;
     Ok(seen.map(|seen| SessionFloor { generation, seen }))
 }
 
@@ -342,6 +341,6 @@ pub(crate) fn counted_message(counted: Counted) -> QuorumCounts {
     }
 }
 
-pub(crate) fn explain_json(explain: Option<&crate::protocol::quorum::Explain>) -> Bytes {
+pub(crate) fn explain_json(explain: Option<&Explain>) -> Bytes {
     explain.and_then(|explain| serde_json::to_vec(explain).ok()).unwrap_or_default().into()
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use self::attempt::ReadAttempt;
-use self::first_round::{FirstRound, ReadContext};
+use self::first_round::FirstRound;
 use self::layout_retry::LayoutRetry;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
@@ -35,6 +35,26 @@ const GC_RETRY_DELAY: Duration = Duration::from_millis(2);
 /// Timeout for notifying the owners of a sealed GC epoch.
 const SEAL_NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The parts of a read that are the same in all its attempts.
+#[derive(Clone, Copy)]
+pub(super) struct ReadContext<'a> {
+    coordinator: &'a Coordinator,
+    pub(super) options: &'a ReadOptions,
+    began: Mono,
+    pub(super) deadline: Mono,
+}
+
+impl<'a> ReadContext<'a> {
+    pub(super) fn begin(coordinator: &'a Coordinator, options: &'a ReadOptions) -> Self {
+        let began = coordinator.now();
+        Self { coordinator, options, began, deadline: began + options.timeout }
+    }
+
+    pub(super) fn locate(self, id: &ObjectId) -> Result<ObjectRoute, Error> {
+        Ok(self.coordinator.locate(id)?.with_trace(self.options.trace.map(|trace| trace.id)))
+    }
+}
+
 impl Coordinator {
     /// Reads an object, locally or by forwarding to an owner. The result is at least as new as `floor`, which is the
     /// decoded form of the floor token in `options`; the token itself is ignored.
@@ -45,39 +65,35 @@ impl Coordinator {
         floor: Option<&SessionFloor>,
     ) -> Result<CoordinatedRead, Error> {
         let _admitted = self.admit()?;
-        let began = self.inner.env.clock.now();
-        let deadline = began + options.timeout;
+        let read @ ReadContext { began, deadline, .. } = ReadContext::begin(self, options);
         let permit = self.acquire_permit(&self.inner.reads, options.timeout / 4 * 3).await?;
 
         let mut floor_attempts = 0;
         let mut layout_retry = LayoutRetry::new(self);
         let mut restart_retry = RestartRetry::new(began, deadline);
         loop {
-            let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
+            let located = read.locate(id)?;
             // Reject an invalid consistency level before forwarding: every node would reject it.
             let requirements = self.plan_read(&located, options, floor)?;
             let snapshot = Arc::clone(&located.snapshot);
-            let found = if let Err(behind) =
-                self.check_generation_known(&located, "floor", floor.map(|floor| floor.generation))
-            {
-                Err(behind)
-            } else if options.sloppy {
-                Box::pin(self.read_sloppy(located, requirements, options, began, deadline)).await
-            } else if let Err(short) = self.check_read_available(&located, &requirements) {
-                Err(short)
-            } else if self.is_synced_owner(&located) && !self.should_force_forward(&located) {
-                match requirements.floor {
-                    None => {
-                        let hints = HintReplies::default();
-                        let found = self.compare_owners(located, requirements, hints, options, began, deadline).await;
-                        found.map(|(found, _)| found)
-                    }
-                    Some(_) => Box::pin(self.read_with_floor(located, requirements, options, began, deadline)).await,
+
+            // All but the usual read are boxed, to keep the future small.
+            let found = match self.check_read(&located, &requirements, options, floor) {
+                Err(error) => Err(error),
+                Ok(()) if options.sloppy => Box::pin(self.read_sloppy(located, requirements, read)).await,
+                Ok(()) if !self.is_synced_owner(&located) || self.should_force_forward(&located) => {
+                    Box::pin(self.forward_read(&located, options, &requirements, deadline)).await
                 }
-            } else {
-                // Boxed to keep the future small for local reads.
-                Box::pin(self.forward_read(&located, options, &requirements, deadline)).await
+                Ok(()) if requirements.floor.is_some() => {
+                    Box::pin(self.read_with_floor(located, requirements, read)).await
+                }
+                Ok(()) => {
+                    let hints = HintReplies::default();
+                    let found = self.compare_owners(located, requirements, hints, options, began, deadline).await;
+                    found.map(|(found, _)| found)
+                }
             };
+
             let Err(error) = found else { return permit.finish(found) };
             if Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
                 continue;
@@ -88,6 +104,18 @@ impl Coordinator {
         }
     }
 
+    /// Rejects a read whose floor is from a later generation, or a strict one with too few replicas, before anything is sent.
+    fn check_read(
+        &self,
+        located: &ObjectRoute,
+        requirements: &ReadRequirements,
+        options: &ReadOptions,
+        floor: Option<&SessionFloor>,
+    ) -> Result<(), Error> {
+        self.check_generation_known(located, "floor", floor.map(|floor| floor.generation))?;
+        if options.sloppy { Ok(()) } else { self.check_read_available(located, requirements) }
+    }
+
     /// Returns whether to retry a request that failed in the layouts of `snapshot`, after the wait that its cause needs.
     pub(super) async fn wait_until_retryable(
         &self,
@@ -96,37 +124,29 @@ impl Coordinator {
         floor_attempts: &mut u32,
         deadline: Mono,
     ) -> bool {
-        if self.can_retry_in_new_layout(snapshot, deadline) {
-            return true;
-        }
-        if self.wait_for_floor_retry(error, floor_attempts, deadline).await {
-            return true;
-        }
-        self.wait_for_join_retry(error, deadline).await
+        self.can_retry_in_new_layout(snapshot, deadline)
+            || self.wait_for_floor_retry(error, floor_attempts, deadline).await
+            || self.wait_for_join_retry(error, deadline).await
     }
 
     /// Reads as the coordinating owner.
     pub(super) async fn coordinate_read(
         &self,
         mut located: ObjectRoute,
-        options: &ReadOptions,
         floor: Option<&SessionFloor>,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
         loop {
             let snapshot = Arc::clone(&located.snapshot);
             let id = located.id.clone();
-            let requirements = self.plan_read(&located, options, floor)?;
+            let requirements = self.plan_read(&located, read.options, floor)?;
             let found = match self.check_read_available(&located, &requirements) {
-                Ok(()) => Box::pin(self.read_with_floor(located, requirements, options, began, deadline)).await,
+                Ok(()) => Box::pin(self.read_with_floor(located, requirements, read)).await,
                 Err(short) => Err(short),
             };
 
             match found {
-                Err(_) if self.can_retry_in_new_layout(&snapshot, deadline) => {
-                    located = self.locate(&id)?.with_trace(options.trace.map(|trace| trace.id))
-                }
+                Err(_) if self.can_retry_in_new_layout(&snapshot, read.deadline) => located = read.locate(&id)?,
                 found => return found,
             }
         }
@@ -190,10 +210,9 @@ impl Coordinator {
         located: ObjectRoute,
         requirements: ReadRequirements,
         hints: HintReplies,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
+        let ReadContext { options, began, deadline, .. } = read;
         self.compare_owners(located, requirements, hints, options, began, deadline).await.map(|(found, _)| found)
     }
 
@@ -227,32 +246,29 @@ impl Coordinator {
         read: ReadContext<'_>,
         mut first_round: FirstRound,
         located: Arc<ObjectRoute>,
-        requirements: ReadRequirements,
-        hints: HintReplies,
+        mut requirements: ReadRequirements,
+        mut hints: HintReplies,
     ) -> Result<(CoordinatedRead, bool), Error> {
-        let ReadContext { options, deadline, .. } = read;
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
         let required = requirements.required.clone();
-        let mut requirements = requirements;
-        let mut kept = hints;
+
         let mut pause = GC_RETRY_DELAY;
 
         loop {
-            let sealed = match ReadAttempt::run(read, first_round, &located, requirements, kept).await? {
+            let sealed = match ReadAttempt::run(read, first_round, &located, requirements, hints).await? {
                 Ok(found) => return Ok(found),
                 Err(sealed) => sealed,
             };
 
-            let clock = &self.inner.env.clock;
             if pause > GC_RETRY_DELAY {
                 // A second mismatch suggests that an owner was rolled back to before the seal.
                 self.announce_sealed_epoch(&located, sealed);
             }
-            clock.sleep(pause.min(time_left(deadline, clock.now()))).await;
+            self.inner.env.clock.sleep(pause.min(self.time_left(read.deadline))).await;
             pause *= 2;
 
-            if time_left(deadline, clock.now()).is_zero() {
+            if self.time_left(read.deadline).is_zero() {
                 let detail = "the read timed out because the replicas kept responding from different tombstone GC epochs; \
                  retry the request";
                 return Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail));
@@ -260,12 +276,12 @@ impl Coordinator {
 
             // Query all replicas again. Sealing required every owner's mark, so none should still be in the older
             // epoch.
-            (requirements, kept) = match &mut beside {
+            (requirements, hints) = match &mut beside {
                 None => (
                     ReadRequirements {
                         floor: floor.clone(),
                         required: required.clone(),
-                        ..self.plan_read(&located, options, None)?
+                        ..self.plan_read(&located, read.options, None)?
                     },
                     HintReplies::default(),
                 ),

@@ -53,8 +53,8 @@ pub(crate) mod write_memory;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};
-pub(crate) use operation::WriteExtras;
-pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+pub(crate) use operation::QuorumWrite;
+pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor};
 pub(crate) use state::time_left;
 pub use state::{Coordinator, CoordinatorLimits};
 

@@ -1,20 +1,21 @@
 //! The placement of one object in the live layouts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::missing_regions;
 use super::route::Route;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::replica::Place;
+use crate::dynamo::replica::{LocalWrite, MergeCause, MergeRequest, Place};
 use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::platform::transport::messages::{StoreHintRequest, Target};
-use crate::protocol::causality::MergeRules;
+use crate::protocol::causality::{self, ExpiryChange, MergeRules};
 use crate::protocol::gc::Epoch;
-use crate::protocol::quorum::{Fallbacks, Level, RegionOwners, ReplicaDescription, Role};
+use crate::protocol::quorum::{Explain, Fallbacks, Level, Recorder, RegionOwners, ReplicaDescription, Role};
 use crate::protocol::ring::{BucketKind, Layout};
-use crate::protocol::types::{ObjectId, StoreId, TraceId};
+use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId};
 
 /// The values of [`ReplicaReport::state`] that are no evidence of a failure.
 const HEALTHY_STATES: [&str; 3] = ["ok", "up", "unsent"];
@@ -66,6 +67,17 @@ impl ObjectRoute {
 
     pub(crate) fn name(&self, store: StoreId) -> String {
         self.snapshot.chain.name(store)
+    }
+
+    /// Returns an operation's explain trace, if the time `from` which its response includes that has come.
+    pub(super) fn explain(
+        &self,
+        recorder: Option<&Recorder>,
+        from: Option<Mono>,
+        now: impl FnOnce() -> Mono,
+    ) -> Option<Explain> {
+        let recorder = recorder?;
+        (from? <= now()).then(|| recorder.explain(|store| self.describe(store)))
     }
 
     pub(crate) fn describe(&self, store: StoreId) -> ReplicaDescription {
@@ -134,6 +146,31 @@ impl ObjectRoute {
         }
 
         Fallbacks::new(regions.into_iter().map(|(_, owners, free)| (owners, free)))
+    }
+
+    /// Builds a write to the local replica as an owner, without limits or further checks.
+    pub(crate) fn local_write(&self, change: causality::Write, deadline: Mono, flush: bool) -> LocalWrite {
+        LocalWrite {
+            place: self.place.clone(),
+            change,
+            rules: self.rules,
+            class: self.class,
+            max_siblings: usize::MAX,
+            max_object: usize::MAX,
+            deadline,
+            flush,
+            fallback_for: None,
+            replaces: None,
+            first_attempt: None,
+            expiry: ExpiryChange::Replace,
+            behind: Duration::ZERO,
+        }
+    }
+
+    /// Builds the request that merges a record, which was read in `epoch`, into the local copy.
+    pub(super) fn repair_request(&self, record: Bytes, epoch: Epoch) -> MergeRequest {
+        let Self { rules, class, .. } = *self;
+        MergeRequest { place: self.place.clone(), record, rules, class, flush: false, cause: MergeCause::Repair, epoch }
     }
 
     /// Builds the request that asks a fallback to store a hint for `owner`.

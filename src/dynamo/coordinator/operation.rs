@@ -58,53 +58,88 @@ pub(super) fn covers_versions(found: &CoordinatedRead, seen: &VersionVector) -> 
     found.object.as_ref().map_or(seen.is_empty(), |object| object.context().covers_all(seen))
 }
 
-/// A write request that has passed all validation that does not need the stored object.
+/// A validated write on its way to a quorum.
 #[derive(Clone, Debug)]
-pub struct WritePlan {
+pub(crate) struct QuorumWrite {
     /// The data to store. Its expiry time applies unless `ttl` is set.
-    pub payload: Payload,
+    pub(crate) payload: Payload,
     /// Time to live, counted from version assignment.
-    pub ttl: Option<Duration>,
-    /// The versions that the write replaces.
-    pub supersedes: Supersedes,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) expiry: ExpiryChange,
+    pub(crate) supersedes: Supersedes,
     /// The bucket generation under which the context was issued, if it needs checking.
-    pub shown_under: Option<u64>,
-    /// The request's ID and fingerprint, if it has an Idempotency-Key.
-    pub request: Option<(RequestId, Fingerprint)>,
-    /// The write consistency level.
-    pub w: Level,
+    pub(crate) shown_under: Option<u64>,
     /// The session floor that the coordinator's copy must cover before the write is applied.
-    pub floor: Option<SessionFloor>,
+    pub(crate) floor: Option<SessionFloor>,
+
+    /// The request's ID and fingerprint, if it has an Idempotency-Key.
+    pub(crate) request: Option<(RequestId, Fingerprint)>,
+    /// Set if the write has an idempotency key, and another attempt may have been applied.
+    pub(crate) first_attempt: Option<FirstAttempt>,
+    pub(crate) lookup: AttemptLookup,
+
+    pub(crate) w: Level,
     /// Number of the W replicas that must have flushed to disk.
-    pub durable: u32,
-    /// Timeout for the whole write.
-    pub timeout: Duration,
-    /// Whether the response includes the resulting object.
-    pub return_body: bool,
-    /// Whether the response includes a per-replica trace.
-    pub explain: bool,
-    /// Maximum number of siblings, enforced if the write adds one.
-    pub max_siblings: u32,
-    /// Maximum size of the resulting object in bytes.
-    pub max_object: u64,
+    pub(crate) durable: u32,
     /// Whether fallbacks may count in place of owners.
-    pub sloppy: bool,
-    /// The request's trace ID.
-    pub trace: Option<TraceId>,
+    pub(crate) sloppy: bool,
+    /// Maximum number of siblings, enforced if the write adds one.
+    pub(crate) max_siblings: u32,
+    /// Maximum size of the resulting object in bytes.
+    pub(crate) max_object: u64,
+    pub(crate) timeout: Duration,
+
+    pub(crate) return_body: bool,
+    pub(crate) explain: bool,
+    pub(crate) trace: Option<TraceId>,
+
+    /// The start of the timeout. The coordinator sets it when it admits the write.
+    pub(crate) began: Mono,
+    /// The owner for which this node acts as fallback, if any.
+    pub(crate) fallback_for: Option<StoreId>,
+    /// In a second round, the version of the first.
+    pub(crate) replaces: Option<Dot>,
 }
 
-impl WritePlan {
-    /// Returns the expiry time of a version that is assigned at `now`. A fixed time that has passed becomes the
-    /// shortest TTL, because replicas may already have dropped everything that expired then.
-    pub(super) fn expires_at(&self, now: impl FnOnce() -> Wall) -> Option<Wall> {
-        match self.ttl {
-            Some(ttl) => Some(now() + ttl),
-            None => self.payload.expires_at.map(|at| at.max(now() + Duration::from_millis(1))),
+impl QuorumWrite {
+    /// Creates a strict write without a context, an idempotency key or limits.
+    pub(crate) fn new(payload: Payload, w: Level, timeout: Duration) -> Self {
+        Self {
+            payload,
+            ttl: None,
+            expiry: ExpiryChange::Replace,
+            supersedes: Supersedes::Tombstones,
+            shown_under: None,
+            floor: None,
+            request: None,
+            first_attempt: None,
+            lookup: AttemptLookup::default(),
+            w,
+            durable: 0,
+            sloppy: false,
+            max_siblings: u32::MAX,
+            max_object: u64::MAX,
+            timeout,
+            return_body: false,
+            explain: false,
+            trace: None,
+            began: Mono(0),
+            fallback_for: None,
+            replaces: None,
         }
+    }
+
+    pub(super) fn deadline(&self) -> Mono {
+        self.began + self.timeout
     }
 
     pub(super) const fn sets_expiry(&self) -> bool {
         self.ttl.is_some() || self.payload.expires_at.is_some()
+    }
+
+    /// Returns whether the result depends on the expiry that the key already has.
+    pub(super) fn depends_on_expiry(&self, kind: BucketKind) -> bool {
+        self.expiry != ExpiryChange::Replace || kind.data_type().is_some()
     }
 
     /// Returns `true` for a put and `false` for a delete.
@@ -120,43 +155,6 @@ impl WritePlan {
     /// Returns whether the write supersedes whatever its coordinator stores, as a delete without a context does.
     pub(super) fn is_blind_delete(&self) -> bool {
         matches!(self.supersedes, Supersedes::Seen)
-    }
-}
-
-/// The options of a write that [`WritePlan`], a released type, cannot gain.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WriteExtras {
-    /// Set if the write has an idempotency key, and another attempt may have been applied.
-    pub(crate) first_attempt: Option<FirstAttempt>,
-    pub(crate) lookup: AttemptLookup,
-    pub(crate) expiry: ExpiryChange,
-}
-
-/// A client's write on its way to a quorum.
-#[derive(Clone, Debug)]
-pub(super) struct QuorumWrite {
-    pub(super) plan: WritePlan,
-    pub(super) extras: WriteExtras,
-    pub(super) began: Mono,
-    pub(super) deadline: Mono,
-    /// The owner for which this node acts as fallback, if any.
-    pub(super) fallback_for: Option<StoreId>,
-    /// In a second round, the version of the first.
-    pub(super) replaces: Option<Dot>,
-}
-
-impl QuorumWrite {
-    /// Creates the first round of a write at an owner.
-    pub(super) const fn new(plan: WritePlan, extras: WriteExtras, began: Mono, deadline: Mono) -> Self {
-        Self { plan, extras, began, deadline, fallback_for: None, replaces: None }
-    }
-}
-
-impl std::ops::Deref for QuorumWrite {
-    type Target = WritePlan;
-
-    fn deref(&self) -> &WritePlan {
-        &self.plan
     }
 }
 

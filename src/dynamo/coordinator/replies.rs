@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::dynamo::replica::{LocalRead, ReplicaError};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::dynamo::replica::{LocalRead, ReplicaError, WriteBlockReason};
+use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 use crate::protocol::causality::{decode_object, digest_of_record};
-use crate::protocol::quorum::{NoVote, ReplicaReply};
+use crate::protocol::quorum::{NoVote, ReplicaReply, Requirement};
 use crate::protocol::types::Digest;
 
 /// Maps a failed RPC to the reason that the replica does not count towards the quorum.
@@ -50,8 +50,8 @@ pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
         ReplicaError::HintsFull => ErrorCode::HintsFull,
         ReplicaError::Overloaded => ErrorCode::Overloaded,
         ReplicaError::Stopping => ErrorCode::NotServing,
-        ReplicaError::Barred(crate::dynamo::replica::WriteBlockReason::ClockDrift) => ErrorCode::ClockDrift,
-        ReplicaError::Barred(crate::dynamo::replica::WriteBlockReason::DiskFailed) => ErrorCode::ReadOnly,
+        ReplicaError::Barred(WriteBlockReason::ClockDrift) => ErrorCode::ClockDrift,
+        ReplicaError::Barred(WriteBlockReason::DiskFailed) => ErrorCode::ReadOnly,
         ReplicaError::Barred(_) => ErrorCode::NotServing,
         ReplicaError::TooLate => ErrorCode::WriteTimeout,
         ReplicaError::Malformed(_) => ErrorCode::Internal,
@@ -68,6 +68,22 @@ pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
         other => other.to_string(),
     };
     Error::new(code, Outcome::NotApplied, detail)
+}
+
+/// Builds the error of an operation that has missed its quorum, and so has an unknown outcome.
+pub(super) fn quorum_error(code: ErrorCode, detail: String, counted: Counted) -> Error {
+    Error {
+        required: Some(counted.needed),
+        answered: Some(counted.answered),
+        n: Some(counted.n),
+        layout: Some(counted.layout),
+        ..Error::new(code, Outcome::Unknown, detail)
+    }
+}
+
+/// Returns the number of replies that a quorum needs, over all its groups.
+pub(super) fn votes_needed(requirement: &Requirement) -> usize {
+    requirement.groups().iter().map(|group| group.need).sum()
 }
 
 /// Converts the result of a local read. `digest` is that of its record, if known.
@@ -95,6 +111,13 @@ pub(super) fn reply_of_body(body: Option<ReplyBody>) -> ReplicaReply {
         Some(ReplyBody::Refused(refused)) => ReplicaReply::NoVote(classify_refusal(refused.why())),
         _ => ReplicaReply::NoVote(NoVote::Failed),
     }
+}
+
+/// Returns whether a write was not applied, and another owner or a fallback might accept it. An owner that has just
+/// started, or is cut off, sees fewer replicas than the next one may.
+pub(super) fn may_succeed_elsewhere(error: &Error) -> bool {
+    error.outcome == Outcome::NotApplied
+        && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))
 }
 
 /// Returns whether another owner or a fallback might accept a write that failed with `code`.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::operation::{CoordinatedRead, ReadRequirements};
 use super::state::Coordinator;
@@ -16,20 +17,18 @@ pub(crate) async fn read_including(
     options: &ReadOptions,
 ) -> Result<CoordinatedRead, Error> {
     let _admitted = coordinator.admit()?;
-    let began = coordinator.inner.env.clock.now();
-    let deadline = began + options.timeout;
+    let read = ReadContext::begin(coordinator, options);
     let permit = coordinator.acquire_permit(&coordinator.inner.reads, options.timeout / 2).await?;
 
     loop {
-        let located = coordinator.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
+        let located = read.locate(id)?;
         let snapshot = Arc::clone(&located.snapshot);
         let requirements =
             ReadRequirements { required: stores.to_vec(), ..coordinator.plan_read(&located, options, None)? };
         coordinator.check_read_available(&located, &requirements)?;
 
-        let found =
-            coordinator.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await;
-        if found.is_ok() || !coordinator.can_retry_in_new_layout(&snapshot, deadline) {
+        let found = coordinator.read_from_owners(located, requirements, HintReplies::default(), read).await;
+        if found.is_ok() || !coordinator.can_retry_in_new_layout(&snapshot, read.deadline) {
             return permit.finish(found);
         }
     }

@@ -16,15 +16,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{
-    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions,
+    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
 };
-use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, reply_of_read};
+use super::replies::{can_retry_elsewhere, classify_call_error, may_succeed_elsewhere, reply_of_body, reply_of_read};
 use super::state::{Coordinator, time_left};
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody};
 use crate::protocol::causality::encode_object;
 use crate::protocol::gc::Epoch;
@@ -41,38 +42,38 @@ impl Coordinator {
     }
 
     /// Returns the fallbacks available for a write; empty for a strict quorum.
-    pub(super) fn fallbacks_for(&self, located: &ObjectRoute, plan: &WritePlan) -> Fallbacks {
-        if !plan.sloppy {
+    pub(super) fn fallbacks_for(&self, located: &ObjectRoute, write: &QuorumWrite) -> Fallbacks {
+        if !write.sloppy {
             return Fallbacks::default();
         }
-        located.fallbacks().only(|store| self.can_be_fallback(store, plan.adds_value()))
+        located.fallbacks().only(|store| self.can_be_fallback(store, write.adds_value()))
     }
 
     /// Returns whether fallbacks can complete the quorum of a write that has too few available owners.
     pub(super) fn check_sloppy(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        write: &QuorumWrite,
         requirement: &Requirement,
     ) -> Result<bool, Error> {
-        if !plan.sloppy {
+        if !write.sloppy {
             return Ok(false);
         }
 
-        let accepts = |store| self.accepts_write(store, plan.adds_value());
+        let accepts = |store| self.accepts_write(store, write.adds_value());
         let down: Vec<StoreId> = requirement.members().iter().copied().filter(|store| !accepts(*store)).collect();
         let enough = |mut fallbacks: Fallbacks| {
             let assignments = fallbacks.take_for_all(requirement, &down);
             requirement.feasible(|store| accepts(store) || assignments.iter().any(|(owner, _)| *owner == store)).is_ok()
         };
 
-        if enough(self.fallbacks_for(located, plan)) {
+        if enough(self.fallbacks_for(located, write)) {
             return Ok(true);
         }
 
         let up = self.inner.peers.up();
         let has_room =
-            |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, plan.adds_value()) };
+            |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, write.adds_value()) };
         if enough(located.fallbacks().only(has_room)) {
             return Err(self.hints_full());
         }
@@ -85,24 +86,24 @@ impl Coordinator {
         self.with_retry_after(Error::refused(ErrorCode::HintsFull, detail))
     }
 
-    /// Has a fallback coordinate a write that no owner accepted. `last` is the last owner's error.
-    pub(super) async fn write_via_fallback(
+    /// Forwards a write to an owner. If none accepts it, a fallback coordinates it: this node, or else another.
+    pub(super) async fn forward_sloppy_write(
         &self,
         located: ObjectRoute,
         write: &QuorumWrite,
-        mut last: Error,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
-        let unreached = last.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(last.code);
-        if !write.sloppy || last.outcome != Outcome::NotApplied || !unreached {
-            return Err(last);
-        }
+        let mut last = match self.forward_write(&located, write).await {
+            Err(error) if may_succeed_elsewhere(&error) => error,
+            wrote => return wrote,
+        };
+
         let fallbacks = located.fallbacks();
         if fallbacks.stores().any(|store| store == self.inner.me) {
             match self.choose_hint_target(&located, write, Some(&last)) {
                 Ok(owner) => {
                     let as_fallback = QuorumWrite { fallback_for: Some(owner), ..write.clone() };
-                    match self.coordinate_write(located.clone(), as_fallback, guard).await {
+                    match Box::pin(self.coordinate_write(located.clone(), as_fallback, guard)).await {
                         // The local hint may be damaged or predate a GC seal. Another fallback may succeed.
                         Err(error) if error.outcome == Outcome::NotApplied && can_retry_elsewhere(error.code) => {
                             last = error
@@ -116,6 +117,7 @@ impl Coordinator {
         } else {
             drop(guard);
         }
+
         let up = self.inner.peers.up();
         let accepts = |store: &StoreId| {
             *store != self.inner.me
@@ -126,6 +128,7 @@ impl Coordinator {
         let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
         let distances = self.inner.peers.distances();
         hosts.sort_by_key(|store| (up.rank(*store), distances.of(*store).tier));
+
         if write.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }
@@ -150,10 +153,10 @@ impl Coordinator {
     pub(super) fn choose_hint_target(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        write: &QuorumWrite,
         last: Option<&Error>,
     ) -> Result<StoreId, Error> {
-        if plan.is_blind_delete() {
+        if write.is_blind_delete() {
             return Err(self.context_required_error(last));
         }
         if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
@@ -163,9 +166,9 @@ impl Coordinator {
             return Err(self.hints_full());
         }
 
-        let requirement = self.write_requirement(located, plan.w)?;
+        let requirement = self.write_requirement(located, write.w)?;
         let (up, mut down): (Vec<StoreId>, Vec<StoreId>) =
-            requirement.members().iter().copied().partition(|store| self.accepts_write(*store, plan.adds_value()));
+            requirement.members().iter().copied().partition(|store| self.accepts_write(*store, write.adds_value()));
         // Prefer owners that count in the most layouts, as the availability check did.
         down.sort_by_key(|store| std::cmp::Reverse(requirement.layouts_of(*store).len()));
         let owner = located.fallbacks().owner_for(self.inner.me, down.into_iter().chain(up));
@@ -243,11 +246,9 @@ impl Coordinator {
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
+        let half = self.time_left(read.deadline) / 2;
         let hints = self.read_fallback_hints(&located, half).await;
 
         let up = self.inner.peers.up();
@@ -271,13 +272,13 @@ impl Coordinator {
         let id = located.id.clone();
         let generation = located.generation;
         let requirements = ReadRequirements { votes: counted, ..requirements };
-        let mut found = self.read_from_owners(located, requirements, hints, options, began, deadline).await?;
+        let mut found = self.read_from_owners(located, requirements, hints, read).await?;
         found.counted.sloppy = fallback_count;
 
         match floor {
             Some(floor) if !covers_versions(&found, &floor.seen) => {
                 let floor = SessionFloor { generation, seen: floor.seen };
-                Box::pin(self.search_hints_for_floor(&id, &floor, options, began, deadline)).await
+                Box::pin(self.search_hints_for_floor(&id, &floor, read)).await
             }
             _ => Ok(found),
         }

@@ -22,6 +22,8 @@ use crate::dynamo::replica::{Place, Replica, ReplicaError};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::{Env, rare_paths};
 use crate::platform::metrics::Metrics;
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::{Reply, RequestBody};
 use crate::protocol::causality::{MergeRules, RequestId};
 use crate::protocol::pacing::Budget;
 use crate::protocol::quorum::{Level, LevelError, Recorder, Requirement, Unavailable, requirement};
@@ -206,6 +208,25 @@ impl Coordinator {
     /// Returns the admission control of writes, or else of reads.
     pub(crate) fn admission(&self, writes: bool) -> &Arc<Admission> {
         if writes { &self.inner.writes } else { &self.inner.reads }
+    }
+
+    pub(super) fn now(&self) -> Mono {
+        self.inner.env.clock.now()
+    }
+
+    pub(super) fn time_left(&self, deadline: Mono) -> Duration {
+        self.inner.env.deadline(deadline).left()
+    }
+
+    /// Sends a write or a hint, which must count in every live layout.
+    pub(super) fn call_replica(
+        &self,
+        located: &ObjectRoute,
+        to: StoreId,
+        body: RequestBody,
+        budget: Duration,
+    ) -> impl Future<Output = Result<Reply, CallError>> + use<> {
+        self.inner.peers.traced(located.trace).call_in(to, body, located.version(), located.older_versions(), budget)
     }
 
     pub(crate) fn idempotency_window(&self) -> Duration {

@@ -20,11 +20,14 @@ pub(crate) struct ResolvedTarget {
 }
 
 impl Coordinator {
+    pub(super) fn snapshot_for_peer(&self) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
+        let snapshot = self.inner.layout_manager.snapshot();
+        snapshot.ok_or_else(|| RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"))
+    }
+
     /// Returns the layout snapshot if the sender is a member of a live layout, or a guest.
     pub(crate) fn check_sender(&self, from: &Hello) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
-        let Some(snapshot) = self.inner.layout_manager.snapshot() else {
-            return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
-        };
+        let snapshot = self.snapshot_for_peer()?;
 
         if snapshot.chain.removed_stores().contains(&from.store) {
             let detail = "the sender was permanently removed from the cluster; stop it and empty its data directory";
@@ -42,9 +45,8 @@ impl Coordinator {
     }
 
     pub(crate) fn resolve_target(&self, layout: &Layout, target: Target) -> Result<ResolvedTarget, RefusalReply> {
-        let bucket = Bucket::or_hidden(&target.bucket)
-            .map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
-        let key = Key::new(target.key).map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
+        let bucket = Bucket::or_hidden(&target.bucket).map_err(malformed_refusal)?;
+        let key = Key::new(target.key).map_err(malformed_refusal)?;
         let id = ObjectId::new(bucket, key);
 
         let settings = layout.settings(&id.bucket);
@@ -84,6 +86,10 @@ impl Coordinator {
         };
         RefusalReply { live: refusal.live, ..RefusalReply::new(reason, detail) }
     }
+}
+
+pub(super) fn malformed_refusal(detail: impl ToString) -> RefusalReply {
+    RefusalReply::new(RefusalCode::Malformed, detail.to_string())
 }
 
 pub(in crate::dynamo) fn malformed(detail: impl Into<String>) -> Reply {

@@ -10,11 +10,11 @@ use std::time::Duration;
 use super::alarm::Alarm;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumWrite};
-use super::replies::can_retry_elsewhere;
-use super::state::{Coordinator, time_left};
+use super::replies::may_succeed_elsewhere;
+use super::state::Coordinator;
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::Claim;
-use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::platform::env::Bug;
 use crate::protocol::membership::degradation::Rules;
 use crate::protocol::quorum::Level;
@@ -72,6 +72,19 @@ impl Withdrawal<'_> {
         Err(Error { retry_after: Some(RETRY_DELAY), ..error })
     }
 
+    /// Runs a step that comes before the write is queued, unless the write is withdrawn. Returns `None` at `deadline`.
+    pub(super) async fn prepare<T>(
+        self,
+        step: impl Future<Output = Result<T, Error>>,
+        deadline: Mono,
+    ) -> Result<Option<T>, Error> {
+        match self.wait_with(&mut Alarm::default(), pin!(step), &Claim::default(), deadline).await {
+            Ok(result) => result.map(Some),
+            Err(Interrupted::Withdrawn(error)) => Err(error),
+            Err(Interrupted::TimedOut) => Ok(None),
+        }
+    }
+
     /// Waits for the `result` of a queued write until `deadline`, unless it can be withdrawn first.
     pub(crate) async fn wait<T>(
         self,
@@ -119,12 +132,7 @@ pub(crate) fn is_withdrawn(error: &Error) -> bool {
 /// Waits briefly and returns `true` if `error` is a withdrawal and time remains. When all disks stall at once, every
 /// owner withdraws until it has the others' reports.
 pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
-    let clock = &coordinator.inner.env.clock;
-    let retries = is_withdrawn(error) && time_left(deadline, clock.now()) > RETRY_DELAY;
-    if retries {
-        clock.sleep(RETRY_DELAY).await;
-    }
-    retries
+    is_withdrawn(error) && coordinator.inner.env.deadline(deadline).pause(RETRY_DELAY).await
 }
 
 /// Has a healthy owner coordinate a write that this owner would be slow to. Returns `None` if none could.
@@ -140,9 +148,5 @@ pub(super) async fn forward_to_healthy_owner(
     let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
     let wrote = coordinator.forward_write_to(located, write, hosts, no_host).await;
 
-    let was_refused = |error: &Error| {
-        error.outcome == Outcome::NotApplied
-            && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))
-    };
-    Some(wrote).filter(|wrote| !wrote.as_ref().is_err_and(was_refused))
+    if wrote.as_ref().is_err_and(may_succeed_elsewhere) { None } else { Some(wrote) }
 }

@@ -1,4 +1,10 @@
-//! Hidden aliases that keep released names compiling. New code must not use them.
+//! Adapters and hidden aliases that keep released names compiling. New code must not use them.
+
+use std::time::Duration;
+
+use super::{LocalWrite, Place};
+use crate::protocol::causality::{self, ExpiryChange, MergeRules};
+use crate::protocol::types::{Mono, StoreId};
 
 #[doc(hidden)]
 pub use crate::dynamo::replica::{
@@ -8,6 +14,49 @@ pub use crate::dynamo::replica::{
     TargetHintStats as Waiting, ValueHintRequest as KeepRequest, VersionedWrite as Coordinated,
     WriteBlockReason as Bar,
 };
+
+/// A client write that this node is to assign a version (dot) and store.
+#[derive(Clone, Debug)]
+pub struct ClientWriteRequest {
+    /// The object's storage location.
+    pub place: Place,
+    /// The new value and the versions it supersedes.
+    pub write: causality::Write,
+    /// The bucket's merge rules.
+    pub rules: MergeRules,
+    /// Placement class of the bucket ([`Layout::class_of`](crate::protocol::ring::Layout::class_of)).
+    pub class: u16,
+    /// Sibling limit, enforced only if the write increases the count.
+    pub max_siblings: usize,
+    /// Maximum size of the resulting record in bytes.
+    pub max_object: usize,
+    /// Time after which the write is rejected if it has not started.
+    pub deadline: Mono,
+    /// Whether to flush before replying, regardless of the node's durability setting.
+    pub flush: bool,
+    /// The replica that this node is a fallback for, or `None` if this node is itself a replica.
+    pub stands_for: Option<StoreId>,
+}
+
+impl From<ClientWriteRequest> for LocalWrite {
+    fn from(request: ClientWriteRequest) -> Self {
+        Self {
+            place: request.place,
+            change: request.write,
+            rules: request.rules,
+            class: request.class,
+            max_siblings: request.max_siblings,
+            max_object: request.max_object,
+            deadline: request.deadline,
+            flush: request.flush,
+            fallback_for: request.stands_for,
+            replaces: None,
+            first_attempt: None,
+            expiry: ExpiryChange::Replace,
+            behind: Duration::ZERO,
+        }
+    }
+}
 
 #[doc(hidden)]
 impl crate::dynamo::replica::Health {
@@ -94,7 +143,7 @@ impl crate::dynamo::replica::Replica {
     }
     pub fn mint(
         &self,
-        request: crate::dynamo::replica::ClientWriteRequest,
+        request: ClientWriteRequest,
     ) -> Result<crate::dynamo::replica::PendingWrite, crate::dynamo::replica::ReplicaError> {
         self.submit_write(request)
     }

@@ -60,8 +60,8 @@ pub(crate) use recovery::recent::MAX_RECENT_AGE;
 pub use recovery::restored::{clear_meta, copied_from, restore};
 pub(crate) use recovery::stranded::StrandedKeys;
 pub(crate) use requests::claim::Claim;
-pub use requests::client_write::{ClientWriteRequest, VersionedWrite};
-pub(crate) use requests::client_write::{LocalWrite, WriteChecks};
+pub(crate) use requests::client_write::LocalWrite;
+pub use requests::client_write::VersionedWrite;
 pub(crate) use requests::conflict_log::{ConflictLog, Predecessors};
 pub(crate) use requests::list::RangeQuery;
 pub use requests::list::{Listing, LocalListEntry, LocalListQuery};
@@ -394,7 +394,7 @@ impl Replica {
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
-        self.queue_write(LocalWrite { request, replaces: None, checks: WriteChecks::default() })
+        self.queue_write(request.into())
     }
 
     /// Queues a client's write at the shard of its partition.
@@ -402,9 +402,9 @@ impl Replica {
         self.inject_overload()?;
         let (early, early_answer) = oneshot::channel();
         let (done, done_answer) = oneshot::channel();
-        let span = self.commit_span(write.request.flush);
+        let span = self.commit_span(write.flush);
         let claim = Claim::default();
-        let partition = write.request.place.partition;
+        let partition = write.place.partition;
         self.send(partition, Op::ClientWrite { write: Box::new(write), claim: claim.clone(), early, done })?;
         Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
     }

@@ -31,7 +31,7 @@ use super::recovery::bulk::BulkResult;
 use super::recovery::recent::RecentWrites;
 use super::recovery::snapshot::Snapshotting;
 use super::replies::ReplySender;
-use super::requests::client_write::{ClientWriteRequest, LocalWrite, VersionedWrite};
+use super::requests::client_write::{LocalWrite, VersionedWrite};
 use super::requests::conflict_log::ConflictLog;
 use super::requests::lead_log::LeadLog;
 use super::requests::register::{Added, Phase, Vote};
@@ -142,7 +142,7 @@ pub(super) enum Op {
         done: oneshot::Sender<Merged>,
     },
     AddToRegister {
-        request: Box<ClientWriteRequest>,
+        request: Box<LocalWrite>,
         phase: Phase,
         early: oneshot::Sender<Added>,
         done: oneshot::Sender<Merged>,
@@ -169,7 +169,7 @@ impl Op {
         match self {
             Self::Merge { request, .. } => Some(&request.place.stored),
             Self::Vote { request, .. } => Some(&request.place.stored),
-            Self::ClientWrite { write, .. } => Some(&write.request.place.stored),
+            Self::ClientWrite { write, .. } => Some(&write.place.stored),
             Self::AddToRegister { request, .. } => Some(&request.place.stored),
             Self::Read { .. }
             | Self::MergeMany { .. }
@@ -369,7 +369,7 @@ impl Shard {
                     match self.apply_client_write(&mut loaded, &mut hints, &write, &claim) {
                         Ok(coordinated) => {
                             versioned.push((early, Ok(coordinated)));
-                            await_commit(done.into(), true, write.request.flush);
+                            await_commit(done.into(), true, write.flush);
                         }
                         Err(error) => drop(early.send(Err(error))),
                     }

@@ -126,13 +126,13 @@ impl DataService {
                 self.coordinator.serve_list(snapshot, named, &request, &ScanOptions::default(), budget).await
             }
             Some(RequestBody::HandedRead(read)) => {
-                self.coordinator.serve_forwarded_read(sender, read, budget, trace).await
+                self.coordinator.serve_forwarded_read(sender, read, budget, trace).await.unwrap_or_else(refusal_reply)
             }
-            Some(RequestBody::HandedWrite(write)) => {
-                self.coordinator
-                    .serve_forwarded_write(sender, write, forwarded::Extended::default(), budget, trace)
-                    .await
-            }
+            Some(RequestBody::HandedWrite(write)) => self
+                .coordinator
+                .serve_forwarded_write(sender, write, forwarded::Extended::default(), budget, trace)
+                .await
+                .unwrap_or_else(refusal_reply),
             _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),
         }
     }

@@ -11,7 +11,7 @@ use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
-use crate::dynamo::replica::{ClientWriteRequest, LocalRead, Phase, ReplicaError};
+use crate::dynamo::replica::{LocalRead, Phase, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::env::bugs;
 use crate::platform::env::compute::compute;
@@ -339,17 +339,8 @@ impl<'a> Batch<'a> {
         phase: Phase,
     ) -> Result<(VoteCollector, Object), RoundError> {
         let flush = self.operations.iter().any(|queued| queued.plan.durable > 0);
-        let request = ClientWriteRequest {
-            place: located.place.clone(),
-            write: causality::Write { payload, supersedes: Supersedes::Covered(context), request: None },
-            rules: located.rules,
-            class: located.class,
-            max_siblings: usize::MAX,
-            max_object: usize::MAX,
-            deadline: self.deadline,
-            flush,
-            stands_for: None,
-        };
+        let change = causality::Write { payload, supersedes: Supersedes::Covered(context), request: None };
+        let request = located.local_write(change, self.deadline, flush);
         // This has no timeout, so that the outcome is known. The callers of the operations have their own.
         let added = self.proposer.inner.replica.add_to_register(request, phase).await;
         let (write, commit) =

@@ -1,8 +1,8 @@
 //! Patches and deletes in buckets of counters, sets and maps.
 
 use super::fleet_gate::StoreAccess;
-use super::store::{StoreRequests, decode_floor, with_trace_id, write_level};
-use crate::dynamo::coordinator::{SessionFloor, WriteExtras, WritePlan};
+use super::store::{StoreRequests, quorum_write, with_trace_id};
+use crate::dynamo::coordinator::{QuorumWrite, SessionFloor};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
@@ -30,29 +30,17 @@ impl StoreRequests {
         let clock = &self.node.env.clock;
         // The command itself keeps an expiry.
         let expiry = if request.is_touch() { ExpiryChange::Touch } else { ExpiryChange::Replace };
-        let (w, sloppy) = write_level(options, expiry);
-        let mut plan = WritePlan {
-            payload: Payload {
-                expires_at: request.expires_at,
-                ..command.to_payload(self.node.peers.clock().now().estimate())
-            },
-            ttl: options.ttl.within(rules.ttl).filter(|_| request.expires_at.is_none()),
-            supersedes: Supersedes::Tombstones,
-            shown_under: None,
+        let now = self.node.peers.clock().now().estimate();
+        let payload = Payload { expires_at: request.expires_at, ..command.to_payload(now) };
+        let mut plan = QuorumWrite {
+            ttl: if request.expires_at.is_none() { options.ttl.within(rules.ttl) } else { None },
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
-            w,
-            floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
-            durable: options.durable,
-            timeout: options.timeout,
+            first_attempt,
+            lookup: request.lookup,
             return_body: true,
-            explain: options.explain,
-            max_siblings: rules.max_siblings,
-            max_object: rules.max_object,
-            sloppy,
-            trace: options.trace.map(|trace| trace.id),
+            ..quorum_write(&keys, id, payload, expiry, options, &rules)?
         };
-        let extras = WriteExtras { first_attempt, lookup: request.lookup, expiry };
-        let write = |plan| self.node.coordinator.admit_write(id, plan, extras);
+        let write = |plan| self.node.coordinator.admit_write(id, plan);
         let wrote = match context.filter(|_| command.update.uses_context()) {
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
             None if !command.update.uses_context() => write(plan).await,
@@ -86,7 +74,7 @@ impl StoreRequests {
 
     /// Makes a write remove what `context` covers. The context is also a session floor, because a coordinator can
     /// remove only the entries that it has.
-    fn covering(&self, plan: WritePlan, generation: u64, context: VersionVector) -> WritePlan {
+    fn covering(&self, plan: QuorumWrite, generation: u64, context: VersionVector) -> QuorumWrite {
         let mut floor = SessionFloor { generation, seen: floor_of_context(&context) };
         match plan.floor {
             Some(session) if session.generation > generation => floor = session,
@@ -94,14 +82,14 @@ impl StoreRequests {
             _ => {}
         }
         let floor = Some(floor).filter(|_| !self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR));
-        WritePlan { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
+        QuorumWrite { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
     }
 
     /// Reads the key at a write's level, and returns the bucket's generation and the context of the result.
     async fn read_removal_context(
         &self,
         request: &WriteRequest,
-        plan: &WritePlan,
+        plan: &QuorumWrite,
     ) -> Result<(u64, VersionVector), Error> {
         let options = ReadOptions {
             r: if plan.w == Level::Any { Level::One } else { plan.w },

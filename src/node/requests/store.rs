@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::fleet_gate::StoreAccess;
-use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WriteExtras, WritePlan};
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, QuorumWrite, SessionFloor};
 use crate::kv::admin::BucketRules;
 use crate::kv::expiry::mark_request;
 use crate::kv::mergeable::tokens_of;
@@ -37,7 +37,7 @@ impl StoreRequests {
     /// Has the coordinator read an object, hides its expired values, and signs its context.
     pub(super) async fn read_and_sign(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
-        let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
+        let floor = decode_floor(&keys, id, options.floor.as_ref())?;
         let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
 
         let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
@@ -66,7 +66,7 @@ impl StoreRequests {
         })
     }
 
-    /// Turns a put or delete into a plan, has the coordinator write it, and signs the new context.
+    /// Turns a put or delete into a [`QuorumWrite`], has the coordinator write it, and signs the new context.
     pub(super) async fn plan_and_write(
         &self,
         request: WriteRequest,
@@ -84,7 +84,7 @@ impl StoreRequests {
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
 
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
-        let (context_generation, context) = context.unzip();
+        let (shown_under, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);
         let request = options
             .idempotency_key
@@ -97,30 +97,21 @@ impl StoreRequests {
         };
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
 
-        let (w, sloppy) = write_level(options, expiry);
-        let trace = options.trace;
-        let plan = WritePlan {
-            ttl: options.ttl.within(rules.ttl).filter(|_| value.is_some() && expires_at.is_none()),
-            payload: Payload { expires_at, ..payload_of(value, self.node.peers.clock().now().estimate()) },
+        let ttl = if value.is_some() && expires_at.is_none() { options.ttl.within(rules.ttl) } else { None };
+        let payload = Payload { expires_at, ..payload_of(value, self.node.peers.clock().now().estimate()) };
+        let write = QuorumWrite {
+            ttl,
             supersedes,
-            shown_under: context_generation,
-            floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
+            shown_under,
             request,
-            w,
-            durable: options.durable,
-            timeout: options.timeout,
-            return_body: options.return_body,
-            explain: options.explain,
-            max_siblings: rules.max_siblings,
-            max_object: rules.max_object,
-            sloppy,
-            trace: trace.map(|trace| trace.id),
+            first_attempt,
+            lookup,
+            ..quorum_write(&keys, id, payload, expiry, options, &rules)?
         };
-        let extras = WriteExtras { first_attempt, lookup, expiry };
 
-        let mut wrote = self.node.coordinator.admit_write(id, plan, extras).await?;
+        let mut wrote = self.node.coordinator.admit_write(id, write).await?;
         admitted.confirm()?;
-        wrote.explain = with_trace_id(trace, wrote.explain);
+        wrote.explain = with_trace_id(options.trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
     }
 
@@ -183,14 +174,34 @@ impl StoreRequests {
     }
 }
 
-/// Returns a write's level, and whether fallbacks count toward it. They cannot if the write needs the stored expiry.
-pub(super) fn write_level(options: &WriteOptions, expiry: ExpiryChange) -> (Level, bool) {
-    match (options.w, expiry) {
-        // At level `any`, a hint alone is enough.
+/// Creates a write with the client's level, floor and response options, and the bucket's limits.
+pub(super) fn quorum_write(
+    keys: &TokenKeys,
+    id: &ObjectId,
+    payload: Payload,
+    expiry: ExpiryChange,
+    options: &WriteOptions,
+    rules: &BucketRules,
+) -> Result<QuorumWrite, Error> {
+    // Fallbacks cannot count if the write needs the stored expiry. Otherwise, at level `any`, a hint alone is enough.
+    let (w, sloppy) = match (options.w, expiry) {
         (w, ExpiryChange::Replace) => (w, options.sloppy || w == Level::Any),
         (Level::Any, _) => (Level::One, false),
         (w, _) => (w, false),
-    }
+    };
+
+    Ok(QuorumWrite {
+        expiry,
+        floor: decode_floor(keys, id, options.floor.as_ref())?,
+        durable: options.durable,
+        sloppy,
+        max_siblings: rules.max_siblings,
+        max_object: rules.max_object,
+        return_body: options.return_body,
+        explain: options.explain,
+        trace: options.trace.map(|trace| trace.id),
+        ..QuorumWrite::new(payload, w, options.timeout)
+    })
 }
 
 /// Adds the trace ID to an explain trace.
@@ -198,7 +209,8 @@ pub(super) fn with_trace_id(trace: Option<Trace>, explain: Option<Explain>) -> O
     explain.map(|explain| Explain { trace: trace.map(|trace| trace.id.to_string()), ..explain })
 }
 
-pub(super) fn decode_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<SessionFloor, Error> {
+fn decode_floor(keys: &TokenKeys, id: &ObjectId, token: Option<&FloorToken>) -> Result<Option<SessionFloor>, Error> {
+    let Some(token) = token else { return Ok(None) };
     let (generation, seen) = open_floor(keys, id, token)?;
-    Ok(SessionFloor { generation, seen })
+    Ok(Some(SessionFloor { generation, seen }))
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ReadContext;
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
-use super::first_round::{Due, FirstRound, LocalCopy, ReadContext, ReadTimer};
+use super::first_round::{Due, FirstRound, LocalCopy, ReadTimer};
 use super::hedge_memory::HedgeMemory;
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;

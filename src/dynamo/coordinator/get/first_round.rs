@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::ReadContext;
 use super::calls::{self, Event, LocalReply};
 use crate::dynamo::cluster::QuorumGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -9,19 +10,10 @@ use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
-use crate::kv::{ReadOptions, RepairMode};
+use crate::kv::RepairMode;
 use crate::platform::env::{BoxFuture, Clock, unstable};
 use crate::protocol::quorum::{Level, Requirement, SimpleQuorum};
 use crate::protocol::types::{Mono, StoreId};
-
-/// The parts of a read that are the same in all its attempts.
-#[derive(Clone, Copy)]
-pub(super) struct ReadContext<'a> {
-    pub(super) coordinator: &'a Coordinator,
-    pub(super) options: &'a ReadOptions,
-    pub(super) began: Mono,
-    pub(super) deadline: Mono,
-}
 
 /// The outcome of looking for the local copy in memory.
 #[derive(Default)]
@@ -48,13 +40,17 @@ pub(super) struct FirstRound {
 
 impl FirstRound {
     pub(super) fn begin(coordinator: &Coordinator, located: &ObjectRoute, requirements: &ReadRequirements) -> Self {
+        let ranking = Ranking::new(coordinator, located, &requirements.hold);
+
+        // Register the open quorum before any replica responds. Only blocking read repair promises that replicas
+        // store the result, so only it must delay replica recovery.
         let in_flight = coordinator.inner.layout_manager.in_flight();
+        let is_blocking = requirements.repair == RepairMode::Sync;
+        let open_quorum = if is_blocking { Some(in_flight.begin_quorum(located.place.partition)) } else { None };
+
         Self {
-            ranking: Ranking::new(coordinator, located, &requirements.hold),
-            // Register the open quorum before any replica responds. Only blocking read repair promises that replicas
-            // store the result, so only it must delay replica recovery.
-            open_quorum: (requirements.repair == RepairMode::Sync)
-                .then(|| in_flight.begin_quorum(located.place.partition)),
+            ranking,
+            open_quorum,
             started: coordinator.inner.env.clock.now(),
             local: LocalCopy::Unread,
             asked: Vec::new(),

@@ -5,13 +5,14 @@
 use std::time::Duration;
 
 use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::coordinator::get::ReadContext;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
-use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
+use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::{LocalRead, MergeCause, MergeRequest};
+use crate::dynamo::replica::LocalRead;
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -19,7 +20,7 @@ use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_o
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, Release};
 use crate::protocol::types::retry::AttemptLookup;
-use crate::protocol::types::{Mono, Trace, Wall};
+use crate::protocol::types::{Trace, Wall};
 
 /// The state of the local copy of a counter, set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,11 +50,11 @@ pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write
     if write.request.is_none() {
         return false;
     }
-    if write.extras.first_attempt.is_some() {
+    if write.first_attempt.is_some() {
         return true;
     }
 
-    match write.extras.lookup {
+    match write.lookup {
         AttemptLookup::Always => true,
         AttemptLookup::Never => false,
         AttemptLookup::UnlessMerged => {
@@ -80,8 +81,13 @@ pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
 }
 
 impl Coordinator {
-    /// Brings the local copy up to date. For a counter, set or map, also reserves the memory to rebuild it.
+    /// Brings the local copy, or a fallback's hint, up to date. For a counter, set or map, an owner also reserves the
+    /// memory to rebuild it.
     pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<RecordPermit, Error> {
+        if let Some(owner) = write.fallback_for {
+            self.fetch_hints_for_deduplication(located, owner, write.deadline()).await;
+            return Ok(RecordPermit::default());
+        }
         if located.kind().data_type().is_none() {
             return self.fetch_missing(located, write, false).await.map(|()| RecordPermit::default());
         }
@@ -100,13 +106,12 @@ impl Coordinator {
 
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
     async fn fetch_missing(&self, located: &ObjectRoute, write: &QuorumWrite, is_missing: bool) -> Result<(), Error> {
-        let uses_expiry = write.extras.expiry != ExpiryChange::Replace;
+        let uses_expiry = write.expiry != ExpiryChange::Replace;
         if !is_missing && !uses_expiry && !needs_lookup(&self.inner.layout_manager, located, write) {
             return Ok(());
         }
 
-        let fetched =
-            self.fetch_other_copies(located, self.deduplication_read_level(located, write.w), write.deadline).await;
+        let fetched = self.fetch_other_copies(located, self.deduplication_read_level(located, write.w), write).await;
 
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
@@ -114,11 +119,11 @@ impl Coordinator {
             let owners = u8::try_from(located.stores().count()).unwrap_or(u8::MAX);
             if let Some(r) = (2..=owners).rev().map(Level::Count).find(|r| self.can_read_at(located, *r)) {
                 // Some owners may be slow, and the write's level does not need them.
-                let _ = self.fetch_other_copies(located, r, write.deadline).await;
+                let _ = self.fetch_other_copies(located, r, write).await;
             }
         }
 
-        let needs_read = (restarts_key || uses_expiry || write.extras.first_attempt.is_some()) && !write.sloppy;
+        let needs_read = (restarts_key || uses_expiry || write.first_attempt.is_some()) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
             return Ok(());
         }
@@ -140,19 +145,23 @@ impl Coordinator {
         self.read_requirement(located, r).is_ok_and(|votes| votes.feasible(|store| up.is_up(store)).is_ok())
     }
 
-    /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
-    async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, deadline: Mono) -> Result<(), Error> {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let again = self.locate(&located.id)?.with_trace(located.trace);
-        let options = ReadOptions {
+    /// Returns the options of a read that prepares `write`, and leaves it half of the remaining time.
+    pub(in crate::dynamo::coordinator) fn read_before(&self, write: &QuorumWrite, r: Level) -> ReadOptions {
+        let timeout = self.time_left(write.deadline()) / 2;
+        ReadOptions {
             r,
-            timeout: half,
+            timeout,
             repair: Some(RepairMode::Off),
-            trace: located.trace.map(Trace::from),
+            trace: write.trace.map(Trace::from),
             ..ReadOptions::default()
-        };
-        let now = self.inner.env.clock.now();
-        let found = self.coordinate_read(again, &options, None, now, now + half).await?;
+        }
+    }
+
+    /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
+    async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, write: &QuorumWrite) -> Result<(), Error> {
+        let options = self.read_before(write, r);
+        let read = ReadContext::begin(self, &options);
+        let found = self.coordinate_read(read.locate(&located.id)?, None, read).await?;
 
         let Some(object) = found.object else { return Ok(()) };
         let record = encode_object(&object);
@@ -160,15 +169,7 @@ impl Coordinator {
             // The merge would change nothing, but would wait for a whole commit.
             return Ok(());
         }
-        let merge = MergeRequest {
-            place: located.place.clone(),
-            record,
-            rules: located.rules,
-            class: located.class,
-            flush: false,
-            cause: MergeCause::Repair,
-            epoch: found.epoch,
-        };
+        let merge = located.repair_request(record, found.epoch);
         self.inner.replica.merge(merge).await.map(drop).map_err(|error| self.client_error(&error))
     }
 

@@ -11,7 +11,7 @@ use crate::dynamo::coordinator::alarm::Alarm;
 use crate::dynamo::coordinator::injected_bugs;
 use crate::dynamo::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::dynamo::coordinator::pending::Pending;
-use crate::dynamo::coordinator::replies::classify_replica_error;
+use crate::dynamo::coordinator::replies::{classify_replica_error, votes_needed};
 use crate::dynamo::coordinator::state::time_left;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
 use crate::dynamo::replica::{PendingWrite, ReplicaError, VersionedWrite, WriteFailure};
@@ -21,7 +21,7 @@ use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
 use crate::protocol::types::{Mono, StoreId};
 
 /// Maximum retries to an owner that reports a layout mismatch but has no newer layout.
-const MAX_LAYOUT_RETRIES: u32 = 6;
+const MAX_LAYOUT_RETRIES: usize = 6;
 
 /// The timers of a write that is being replicated.
 struct Timers {
@@ -52,35 +52,36 @@ impl WriteTask {
     pub(super) async fn replicate(&mut self, mut local_write: PendingWrite) {
         let mut alarm = Alarm::default();
         let Some(coordinated) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
-        let Some(mut write) = self.send_to_owners(coordinated) else { return };
+        let Some(mut replication) = self.send_to_owners(coordinated) else { return };
 
-        write.pending.push(self.local_commit(local_write, &write.core));
-        if self.plan.sloppy {
-            self.replace_unavailable_owners(&mut write);
+        replication.pending.push(self.local_commit(local_write, &replication.core));
+        if self.write.sloppy {
+            self.replace_unavailable_owners(&mut replication);
         }
 
         let mut timers = self.start_timers(alarm);
-        while let Some(actions) = self.next_actions(&mut write, &mut timers).await {
-            self.perform(actions, &mut write, &mut timers);
-            self.hint_failed_owners(&mut write);
-            if self.is_done_waiting(&write, &timers) {
+        while let Some(actions) = self.next_actions(&mut replication, &mut timers).await {
+            self.perform(actions, &mut replication, &mut timers);
+            self.hint_failed_owners(&mut replication);
+            if self.is_done_waiting(&replication, &timers) {
                 break;
             }
         }
 
-        let missed = write.core.missed().count();
+        let missed = replication.core.missed().count();
         self.coordinator.inner.metrics.quorum.missed_owners.inc_by(missed as u64);
         self.fail_if_unanswered();
         if missed > 0 {
-            Box::pin(self.hint_missed_owners(&write.core, &write.coordinated, &write.hints_finished)).await;
+            Box::pin(self.hint_missed_owners(&replication.core, &replication.coordinated, &replication.hints_finished))
+                .await;
         }
     }
 
     /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
     async fn wait_for_version(&mut self, local_write: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
         let claim = local_write.claim();
-        let deadline = self.deadline;
-        let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
+        let deadline = self.write.deadline();
+        let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.write.w };
         let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned_or_rejected()), &claim, deadline).await;
         let minted = match waited {
             Ok(minted) => minted,
@@ -114,27 +115,27 @@ impl WriteTask {
 
     /// Starts counting acks and sends the write to the other owners.
     fn send_to_owners(&mut self, coordinated: VersionedWrite) -> Option<Replication> {
-        let requirement = self.coordinator.write_requirement(&self.located, self.plan.w).ok()?;
-        let (recorder, explain_from) = self.coordinator.recorder(self.plan.explain, self.began);
+        let requirement = self.coordinator.write_requirement(&self.located, self.write.w).ok()?;
+        let (recorder, explain_from) = self.coordinator.recorder(self.write.explain, self.write.began);
         self.explain_from = explain_from;
 
         let env = &self.coordinator.inner.env;
         let me = self.coordinator.inner.me;
         // Simulation may delay the other sends, so that exactly W replicas have the write when it is acknowledged.
         let immediate = if env.buggify.at(rare_paths::STAGGER_REPLICA_WRITES) {
-            requirement.groups().iter().map(|group| group.need).sum::<usize>().saturating_sub(1)
+            votes_needed(&requirement).saturating_sub(1)
         } else {
             usize::MAX
         };
 
-        let own = self.fallback_for.is_none().then_some(me);
-        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
-        let mut core = PutCore::new(requirement, self.located.stores(), self.plan.durable as usize, own, recorder)
-            .sloppy(fallbacks, self.fallback_for.map(|owner| (owner, me)));
+        let own = self.write.fallback_for.is_none().then_some(me);
+        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.write);
+        let mut core = PutCore::new(requirement, self.located.stores(), self.write.durable as usize, own, recorder)
+            .sloppy(fallbacks, self.write.fallback_for.map(|owner| (owner, me)));
 
         let mut pending = Pending::with_capacity(self.located.route.stores.len());
         let now = env.clock.now();
-        let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.deadline, now));
+        let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.write.deadline(), now));
         for (sent, action) in core.start(now).into_iter().enumerate() {
             let PutAction::Send { to, .. } = action else { continue };
             let sending = self.send(to, &relays, &core, &coordinated);
@@ -155,7 +156,7 @@ impl WriteTask {
     /// Returns a future that reports the local commit as an owner's or a fallback's ack.
     fn local_commit(&self, local_write: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
         let from = self.coordinator.inner.me;
-        let is_fallback = self.fallback_for.is_some();
+        let is_fallback = self.write.fallback_for.is_some();
         let layouts = core.layouts_of(core.owner_replaced_by(from).unwrap_or(from));
         Box::pin(async move {
             match local_write.durable().await.map_err(|error| classify_replica_error(&error)) {
@@ -168,32 +169,29 @@ impl WriteTask {
     }
 
     /// Sends hints to fallbacks for the owners that are already known not to accept the write.
-    fn replace_unavailable_owners(&self, write: &mut Replication) {
+    fn replace_unavailable_owners(&self, replication: &mut Replication) {
         let down: Vec<StoreId> = self
             .located
             .stores()
-            .filter(|store| !self.coordinator.accepts_write(*store, self.plan.adds_value()))
+            .filter(|store| !self.coordinator.accepts_write(*store, self.write.adds_value()))
             .collect();
 
-        for action in write.core.assign_fallbacks(self.coordinator.inner.env.clock.now(), &down) {
-            self.send_hint(action, &write.core, &mut write.pending, &write.coordinated);
+        for action in replication.core.assign_fallbacks(self.coordinator.inner.env.clock.now(), &down) {
+            self.send_hint(action, &replication.core, &mut replication.pending, &replication.coordinated);
         }
     }
 
     fn start_timers(&self, alarm: Alarm) -> Timers {
+        let deadline = self.write.deadline();
         let clock = &self.coordinator.inner.env.clock;
-        Timers {
-            fallback: self.plan.sloppy.then(|| clock.sleep(time_left(self.deadline, clock.now()) / 2)),
-            deadline: self.deadline,
-            alarm,
-            late: None,
-            remote_wait_over: false,
-        }
+        let fallback =
+            if self.write.sloppy { Some(clock.sleep(self.coordinator.time_left(deadline) / 2)) } else { None };
+        Timers { fallback, deadline, alarm, late: None, remote_wait_over: false }
     }
 
     /// Waits for the next event or timer and returns the resulting actions, or `None` if there is nothing left to wait for.
-    async fn next_actions(&mut self, write: &mut Replication, timers: &mut Timers) -> Option<Vec<PutAction>> {
-        let Replication { coordinated, core, pending, hints_finished, .. } = write;
+    async fn next_actions(&mut self, replication: &mut Replication, timers: &mut Timers) -> Option<Vec<PutAction>> {
+        let Replication { coordinated, core, pending, hints_finished, .. } = replication;
         let clock = &self.coordinator.inner.env.clock;
         let me = self.coordinator.inner.me;
         let actions = tokio::select! {
@@ -224,8 +222,8 @@ impl WriteTask {
         Some(actions)
     }
 
-    fn perform(&mut self, actions: Vec<PutAction>, write: &mut Replication, timers: &mut Timers) {
-        let Replication { coordinated, core, pending, .. } = write;
+    fn perform(&mut self, actions: Vec<PutAction>, replication: &mut Replication, timers: &mut Timers) {
+        let Replication { coordinated, core, pending, .. } = replication;
         for action in actions {
             match action {
                 PutAction::Send { to, .. } => pending.push(self.send(to, &[], core, coordinated)),
@@ -240,35 +238,38 @@ impl WriteTask {
     }
 
     /// Starts storing hints for owners that have failed since the last call.
-    fn hint_failed_owners(&self, write: &mut Replication) {
+    fn hint_failed_owners(&self, replication: &mut Replication) {
         let me = self.coordinator.inner.me;
-        let failed: Vec<StoreId> =
-            write.core.failed().filter(|owner| *owner != me && !write.hints_started.contains(owner)).collect();
+        let failed: Vec<StoreId> = replication
+            .core
+            .failed()
+            .filter(|owner| *owner != me && !replication.hints_started.contains(owner))
+            .collect();
         // These hints refer to the local copy, which a fallback does not have.
-        if failed.is_empty() || self.fallback_for.is_some() {
+        if failed.is_empty() || self.write.fallback_for.is_some() {
             return;
         }
 
-        write.hints_started.extend(&failed);
+        replication.hints_started.extend(&failed);
         let place = self.located.place.clone();
-        let digest = write.coordinated.digest;
+        let digest = replication.coordinated.digest;
         let hint = self.coordinator.clone().store_hints(place, digest, failed.clone());
-        write.pending.push(Box::pin(async move {
+        replication.pending.push(Box::pin(async move {
             hint.await;
             Event::Hinted(failed)
         }));
     }
 
     /// Returns whether the write is decided, no hint is being stored, and every outstanding replica is down or timed out.
-    fn is_done_waiting(&self, write: &Replication, timers: &Timers) -> bool {
-        if !write.core.is_decided() || write.hints_finished.len() != write.hints_started.len() {
+    fn is_done_waiting(&self, replication: &Replication, timers: &Timers) -> bool {
+        if !replication.core.is_decided() || replication.hints_finished.len() != replication.hints_started.len() {
             return false;
         }
 
         let me = self.coordinator.inner.me;
         let peers = &self.coordinator.inner.peers;
         let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !peers.up().is_up(store));
-        write.core.pending_owners().all(abandoned) && write.core.pending_fallbacks().all(abandoned)
+        replication.core.pending_owners().all(abandoned) && replication.core.pending_fallbacks().all(abandoned)
     }
 
     /// Stores hints for the owners that never acknowledged and are not in `hinted`.
@@ -276,7 +277,7 @@ impl WriteTask {
         let me = self.coordinator.inner.me;
         let missed: Vec<StoreId> = core.missed().filter(|owner| *owner != me && !hinted.contains(owner)).collect();
 
-        if self.fallback_for.is_none() {
+        if self.write.fallback_for.is_none() {
             return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
         }
 
@@ -289,6 +290,7 @@ impl WriteTask {
         }
     }
 
+    /// Passes a reply to the state machine, and starts the resends and layout fetches that it calls for.
     fn handle_event(
         &mut self,
         event: Event,
@@ -299,13 +301,7 @@ impl WriteTask {
         let now = self.coordinator.inner.env.clock.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
-                // A replay carries the whole current copy, so no ack reports the siblings in it.
-                let hides_unseen = coordinated.replayed
-                    && coordinated.object.siblings().len() > 1
-                    && !coordinated.object.is_mergeable();
-                if (has_unseen || hides_unseen)
-                    && (self.plan.is_blind_delete() || self.located.kind().data_type().is_some())
-                {
+                if self.may_need_second_round(coordinated, has_unseen) {
                     self.differing.push(from);
                 }
 
@@ -322,7 +318,7 @@ impl WriteTask {
             }
             Event::Failed { from, why } => {
                 // A write that waits for a slow flush can span two steps of a rolling restart (I-READY).
-                for owner in self.coordinator.inner.peers.up().returned_after(self.began) {
+                for owner in self.coordinator.inner.peers.up().returned_after(self.write.began) {
                     if !self.resent.contains(&owner) && core.retry(now, owner) {
                         self.resent.push(owner);
                         pending.push(self.send(owner, &[], core, coordinated));
@@ -379,6 +375,14 @@ impl WriteTask {
         }
     }
 
+    /// Returns whether an ack shows a sibling that a blind delete, an overwrite or an update had not seen.
+    fn may_need_second_round(&self, coordinated: &VersionedWrite, has_unseen: bool) -> bool {
+        // A replay carries the whole current copy, so no ack reports the siblings in it.
+        let VersionedWrite { object, replayed, .. } = coordinated;
+        let hides_unseen = *replayed && object.siblings().len() > 1 && !object.is_mergeable();
+        (has_unseen || hides_unseen) && (self.write.is_blind_delete() || self.located.kind().data_type().is_some())
+    }
+
     /// Returns whether a creation or purge has ended the write's generation, so that retries would only use up its time.
     fn has_generation_ended(&self) -> bool {
         self.coordinator.locate(&self.located.id).is_ok_and(|now| now.generation != self.located.generation)
@@ -390,32 +394,27 @@ impl WriteTask {
             return None;
         }
 
-        let located = self.coordinator.locate(&self.located.id).ok()?.with_trace(self.plan.trace);
+        let located = self.coordinator.locate(&self.located.id).ok()?.with_trace(self.write.trace);
         if located.generation != self.located.generation {
             // The record contains data from before the bucket was emptied and must not enter the new generation.
             return None;
         }
 
         // N may now be lower than the requested W. In that case, require all replicas.
-        let requirement = self.coordinator.write_requirement(&located, self.plan.w);
+        let requirement = self.coordinator.write_requirement(&located, self.write.w);
         let requirement = requirement.or_else(|_| self.coordinator.write_requirement(&located, Level::All)).ok()?;
 
         self.coordinator.inner.metrics.layout.retries.inc();
         let owners: Vec<StoreId> = located.stores().collect();
         self.located = Arc::new(located);
-        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
+        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.write);
         Some(core.on_layouts(now, requirement, owners, fallbacks))
     }
 
     /// Returns the backoff before retrying an owner after a layout mismatch, or `None` if the retries are used up.
     fn next_layout_retry_delay(&mut self, store: StoreId) -> Option<Duration> {
-        let index = self.layout_retries.iter().position(|(candidate, _)| *candidate == store).unwrap_or_else(|| {
-            self.layout_retries.push((store, 0));
-            self.layout_retries.len() - 1
-        });
-
-        let attempt = self.layout_retries[index].1;
-        self.layout_retries[index].1 += 1;
+        let attempt = self.layout_retries.iter().filter(|retried| **retried == store).count();
+        self.layout_retries.push(store);
         (attempt < MAX_LAYOUT_RETRIES).then(|| Duration::from_millis(20 << attempt))
     }
 }

@@ -14,20 +14,16 @@ use crate::dynamo::coordinator::relay::RelayStep;
 use crate::dynamo::coordinator::replies::{
     classify_call_error, classify_refusal, classify_replica_error, is_layout_mismatch,
 };
-use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
-use crate::dynamo::replica::{
-    MergeCause, MergeRequest, Place, ReplicaError, ValueHintRequest, VersionedWrite, name_of,
-};
+use crate::dynamo::coordinator::state::{Coordinator, Inner};
+use crate::dynamo::replica::{MergeCause, MergeRequest, Place, ReplicaError, VersionedWrite, name_of};
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{
-    RefusalCode, Reply, ReplyBody, RequestBody, StoreHintRequest, Write, WriteAck,
-};
+use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody, Write, WriteAck};
 use crate::protocol::causality::{Dot, decode_head, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{NoVote, PutAction, PutCore};
-use crate::protocol::types::{Digest, StoreId, TraceId};
+use crate::protocol::types::{Digest, StoreId};
 
 /// Maximum number of times to reread and resend a write that a replica rejects because of a GC seal.
 const MAX_GC_RESENDS: usize = 3;
@@ -44,9 +40,8 @@ impl WriteTask {
         core: &PutCore,
         coordinated: &VersionedWrite,
     ) -> BoxFuture<'static, Event> {
-        let inner = &self.coordinator.inner;
         let flush = self.must_flush(to, core);
-        if to == inner.me {
+        if to == self.coordinator.inner.me {
             return self.write_to_local_replica(coordinated, flush);
         }
 
@@ -55,8 +50,7 @@ impl WriteTask {
             located: Arc::clone(&self.located),
             to,
             flush,
-            budget: time_left(self.deadline, inner.env.clock.now()) + MAX_LATE_ACK_WAIT,
-            trace: self.plan.trace,
+            budget: self.call_budget(),
         };
         let VersionedWrite { epoch, dot, .. } = *coordinated;
         let record = coordinated.record.clone();
@@ -77,14 +71,10 @@ impl WriteTask {
 
     /// Applies the write to the local replica again after a layout change, as for any other owner.
     fn write_to_local_replica(&self, coordinated: &VersionedWrite, flush: bool) -> BoxFuture<'static, Event> {
-        let rules = self.located.rules;
-        let class = self.located.class;
-        let place = self.located.place.clone();
-        let dot = coordinated.dot;
+        let VersionedWrite { dot, epoch, .. } = *coordinated;
         let minted = coordinated.record.clone();
-        let cause = MergeCause::Written;
-        let epoch = coordinated.epoch;
         let coordinator = self.coordinator.clone();
+        let located = Arc::clone(&self.located);
         let validation = self.coordinator.validate_local_write(&self.located);
 
         Box::pin(async move {
@@ -93,13 +83,14 @@ impl WriteTask {
             let Some(layouts) = validation else { return Event::Failed { from, why: NoVote::Refused } };
 
             let merge = |record, epoch| {
-                let place = place.clone();
-                inner.replica.merge_and_compare(MergeRequest { place, record, rules, class, flush, cause, epoch })
+                let request =
+                    MergeRequest { flush, cause: MergeCause::Written, ..located.repair_request(record, epoch) };
+                inner.replica.merge_and_compare(request)
             };
             let mut merged = merge(minted, epoch).await;
             let mut resent_unseen = false;
             if let Err(ReplicaError::TooOld(_)) = merged
-                && let Some((record, epoch)) = coordinator.reread_for_resend(&place, dot).await
+                && let Some((record, epoch)) = coordinator.reread_for_resend(&located.place, dot).await
             {
                 resent_unseen = coordinator.carries_unseen(&record, dot);
                 merged = merge(record, epoch).await;
@@ -127,87 +118,54 @@ impl WriteTask {
         coordinated: &VersionedWrite,
     ) {
         let PutAction::Hint { to, owner, layouts } = action else { return };
-        let coordinator = self.coordinator.clone();
+        let VersionedWrite { epoch, dot, .. } = *coordinated;
+        let record = coordinated.record.clone();
         let flush = self.must_flush(to, core);
-        let VersionedWrite { record, epoch, dot, .. } = coordinated;
-        let record = record.clone();
-        let epoch = *epoch;
-        let dot = *dot;
-        let place = self.located.place.clone();
-        let rules = self.located.rules;
+        let coordinator = self.coordinator.clone();
+        let located = Arc::clone(&self.located);
+        let not_kept = move |why, because_of_layouts| Event::FallbackFailed { from: to, why, because_of_layouts };
+
         if to == coordinator.inner.me {
-            pending.push(Box::pin(async move {
-                let replica = &coordinator.inner.replica;
-                let keep = |record, Epoch(epoch)| {
-                    let sealed = replica.highest_known_sealed(place.partition);
-                    let place = place.clone();
-                    replica.store_value_hint(ValueHintRequest {
-                        place,
-                        owner,
-                        record,
-                        epoch,
-                        sealed,
-                        rules,
-                        flush,
-                        since: None,
-                    })
-                };
+            return pending.push(Box::pin(async move {
+                let keep = |record, epoch| coordinator.store_local_hint(&located, owner, record, epoch, flush);
                 let mut kept = keep(record, epoch).await;
                 if let Err(ReplicaError::TooOld(_)) = kept
-                    && let Some((record, epoch)) = coordinator.reread_for_resend(&place, dot).await
+                    && let Some((record, epoch)) = coordinator.reread_for_resend(&located.place, dot).await
                 {
                     kept = keep(record, epoch).await;
                 }
+
                 match kept {
                     Ok(flushed) => Event::FallbackAcked { from: to, layouts, flushed },
-                    Err(error) => Event::FallbackFailed {
-                        from: to,
-                        why: classify_replica_error(&error),
-                        because_of_layouts: false,
-                    },
+                    Err(error) => not_kept(classify_replica_error(&error), false),
                 }
             }));
-            return;
         }
-        let budget = time_left(self.deadline, coordinator.inner.env.clock.now()) + MAX_LATE_ACK_WAIT;
-        let version = self.located.version();
-        let older = self.located.older_versions();
-        let keep = self.located.hint_request(
-            owner,
-            record,
-            epoch,
-            coordinator.inner.replica.highest_known_sealed(place.partition),
-            flush,
-        );
-        let again = StoreHintRequest { record: Bytes::new(), ..keep.clone() };
-        let peers = coordinator.inner.peers.traced(self.plan.trace);
-        let call = peers.call_in(to, RequestBody::Keep(keep), version, older.clone(), budget);
+
+        let budget = self.call_budget();
+        let sealed = coordinator.inner.replica.highest_known_sealed(located.place.partition);
+        let send = move |coordinator: &Coordinator, located: &ObjectRoute, record, epoch| {
+            let keep = located.hint_request(owner, record, epoch, sealed, flush);
+            coordinator.call_replica(located, to, RequestBody::Keep(keep), budget)
+        };
+        let call = send(&coordinator, &located, record, epoch);
         pending.push(Box::pin(async move {
-            let not_kept = |why, because_of_layouts| Event::FallbackFailed { from: to, why, because_of_layouts };
-            let mut reply = call.await;
-            for _ in 0..MAX_GC_RESENDS {
-                if !is_rejected_by_gc_seal(&reply) {
-                    break;
+            let resend = |record, epoch| send(&coordinator, &located, record, epoch);
+            match coordinator.resend_after_seal(&located.place, dot, call.await, resend).await {
+                Ok(Some(ReplyBody::Written(ack))) => {
+                    Event::FallbackAcked { from: to, layouts: ack.layouts, flushed: ack.flushed }
                 }
-                let Some((record, Epoch(epoch))) = coordinator.reread_for_resend(&place, dot).await else { break };
-                let keep = StoreHintRequest { record, epoch, ..again.clone() };
-                reply = peers.call_in(to, RequestBody::Keep(keep), version, older.clone(), budget).await;
-            }
-            match reply {
-                Ok(reply) => match reply.into_body() {
-                    Some(ReplyBody::Written(written)) => {
-                        Event::FallbackAcked { from: to, layouts: written.layouts, flushed: written.flushed }
-                    }
-                    Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why()) => {
-                        coordinator.sync_layouts_with(to).await;
-                        not_kept(NoVote::Refused, true)
-                    }
-                    Some(ReplyBody::Refused(refused)) => not_kept(classify_refusal(refused.why()), false),
-                    _ => not_kept(NoVote::Failed, false),
-                },
-                Err(error) => not_kept(classify_call_error(&error), false),
+                reply => {
+                    let (why, because_of_layouts) = coordinator.classify_failure(to, reply).await;
+                    not_kept(why, because_of_layouts)
+                }
             }
         }));
+    }
+
+    /// Returns the time that a replica has for its ack, which is still of use after the response.
+    fn call_budget(&self) -> Duration {
+        self.coordinator.time_left(self.write.deadline()) + MAX_LATE_ACK_WAIT
     }
 
     /// Fetches layout state from a replica whose ack omitted a layout that is still live here. The coordinator then
@@ -226,7 +184,7 @@ impl WriteTask {
     /// Returns whether `to` must flush before acknowledging, regardless of its own flush policy.
     fn must_flush(&self, to: StoreId, core: &PutCore) -> bool {
         let me = self.coordinator.inner.me;
-        if to == me { self.plan.durable > 0 } else { core.needs_remote_flush(me) }
+        if to == me { self.write.durable > 0 } else { core.needs_remote_flush(me) }
     }
 }
 
@@ -237,7 +195,6 @@ struct OwnerCall {
     to: StoreId,
     flush: bool,
     budget: Duration,
-    trace: Option<TraceId>,
 }
 
 impl OwnerCall {
@@ -246,9 +203,12 @@ impl OwnerCall {
     }
 
     fn send(&self, record: Bytes, epoch: Epoch) -> impl Future<Output = Result<Reply, CallError>> + use<> {
-        let body = RequestBody::Write(self.message(record, epoch));
-        let peers = self.coordinator.inner.peers.traced(self.trace);
-        peers.call_in(self.to, body, self.located.version(), self.located.older_versions(), self.budget)
+        self.coordinator.call_replica(
+            &self.located,
+            self.to,
+            RequestBody::Write(self.message(record, epoch)),
+            self.budget,
+        )
     }
 
     fn acked(&self, ack: WriteAck, resent_unseen: bool) -> Event {
@@ -257,35 +217,55 @@ impl OwnerCall {
     }
 
     /// Converts the owner's reply to the write with `dot`, after any resends or layout fetch that it calls for.
-    async fn handle_reply(&self, mut reply: Result<Reply, CallError>, dot: Dot) -> Event {
+    async fn handle_reply(&self, reply: Result<Reply, CallError>, dot: Dot) -> Event {
         let mut resent_unseen = false;
-        for _ in 0..MAX_GC_RESENDS {
-            if !is_rejected_by_gc_seal(&reply) {
-                break;
-            }
-            // The replica has sealed a GC epoch since the record was read. Resend the current record.
-            let Some((record, epoch)) = self.coordinator.reread_for_resend(&self.located.place, dot).await else {
-                break;
-            };
+        let resend = |record, epoch| {
             resent_unseen = self.coordinator.carries_unseen(&record, dot);
-            reply = self.send(record, epoch).await;
+            self.send(record, epoch)
+        };
+        let reply = self.coordinator.resend_after_seal(&self.located.place, dot, reply, resend).await;
+        if let Ok(Some(ReplyBody::Written(ack))) = reply {
+            return self.acked(ack, resent_unseen);
         }
 
         let from = self.to;
-        match reply.map(Reply::into_body) {
-            Ok(Some(ReplyBody::Written(ack))) => self.acked(ack, resent_unseen),
-            Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
-                self.coordinator.sync_layouts_with(from).await;
-                Event::LayoutMismatch { from }
-            }
-            Ok(Some(ReplyBody::Refused(refused))) => Event::Failed { from, why: classify_refusal(refused.why()) },
-            Ok(_) => Event::Failed { from, why: NoVote::Failed },
-            Err(error) => Event::Failed { from, why: classify_call_error(&error) },
-        }
+        let (why, because_of_layouts) = self.coordinator.classify_failure(from, reply).await;
+        if because_of_layouts { Event::LayoutMismatch { from } } else { Event::Failed { from, why } }
     }
 }
 
 impl Coordinator {
+    /// Resends the current record while a replica rejects the sent one as older than its GC seal. Returns the last reply.
+    async fn resend_after_seal<F: Future<Output = Result<Reply, CallError>>>(
+        &self,
+        place: &Place,
+        dot: Dot,
+        mut reply: Result<Reply, CallError>,
+        mut resend: impl FnMut(Bytes, Epoch) -> F,
+    ) -> Result<Option<ReplyBody>, CallError> {
+        for _ in 0..MAX_GC_RESENDS {
+            if !is_rejected_by_gc_seal(&reply) {
+                break;
+            }
+            let Some((record, epoch)) = self.reread_for_resend(place, dot).await else { break };
+            reply = resend(record, epoch).await;
+        }
+        reply.map(Reply::into_body)
+    }
+
+    /// Returns why a reply is no ack, and whether the layouts differed. In that case, it has exchanged them.
+    async fn classify_failure(&self, from: StoreId, reply: Result<Option<ReplyBody>, CallError>) -> (NoVote, bool) {
+        match reply {
+            Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
+                self.sync_layouts_with(from).await;
+                (NoVote::Refused, true)
+            }
+            Ok(Some(ReplyBody::Refused(refused))) => (classify_refusal(refused.why()), false),
+            Ok(_) => (NoVote::Failed, false),
+            Err(error) => (classify_call_error(&error), false),
+        }
+    }
+
     /// Rereads the local record and its GC epoch, to resend a write that was rejected because of a GC seal. Returns
     /// `None` unless the record covers `dot`: the commit may have failed, or the key may have been deleted and
     /// collected.
@@ -311,17 +291,18 @@ impl Coordinator {
     /// Stores hints for owners that missed a write, retrying while the storage queue is full. The write keeps its
     /// in-flight slot meanwhile, which bounds the number of waiters.
     pub(crate) async fn store_hints(self, place: Place, revision: Digest, targets: Vec<StoreId>) {
+        if targets.is_empty() {
+            return;
+        }
+
         let Inner { env, replica, .. } = &*self.inner;
-        let mut attempt = 0;
-        while !targets.is_empty() {
-            match replica.store_reference_hints(place.clone(), revision, targets.clone()).await {
-                Err(ReplicaError::Overloaded) => env.clock.sleep(HINT_BACKOFF.delay(attempt, env.entropy.u64())).await,
-                Err(error) => {
-                    return debug!(fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
-                }
-                Ok(()) => return,
-            }
-            attempt += 1;
+        let store = || replica.store_reference_hints(place.clone(), revision, targets.clone());
+        let delay_after = |error: &_, failures| match error {
+            ReplicaError::Overloaded => Some(env.backoff(HINT_BACKOFF, failures)),
+            _ => None,
+        };
+        if let Err(error) = env.no_deadline().retry(store, delay_after).await {
+            debug!(fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
         }
     }
 }

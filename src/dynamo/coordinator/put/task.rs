@@ -7,12 +7,13 @@ use tokio::sync::oneshot;
 use super::unseen::Unseen;
 use crate::dynamo::cluster::QuorumGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedWrite, WritePlan};
+use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
+use crate::dynamo::coordinator::replies::quorum_error;
 use crate::dynamo::coordinator::state::{Coordinator, IdempotencyClaim};
 use crate::dynamo::replica::VersionedWrite;
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::protocol::causality::{Dot, ExpiryChange, Object};
-use crate::protocol::quorum::{NoVote, PutAction, PutCore, PutFailure};
+use crate::protocol::quorum::{Explain, NoVote, PutAction, PutCore, PutFailure};
 use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// The outcome of one asynchronous step of a write.
@@ -62,19 +63,14 @@ pub(super) struct Acknowledged {
 pub(super) struct WriteTask {
     pub(super) coordinator: Coordinator,
     pub(super) located: Arc<ObjectRoute>,
-    pub(super) plan: WritePlan,
-    pub(super) expiry: ExpiryChange,
-    /// The owner for which this node acts as fallback, if any.
-    pub(super) fallback_for: Option<StoreId>,
-    pub(super) began: Mono,
-    pub(super) deadline: Mono,
+    pub(super) write: QuorumWrite,
     /// The response channel, and a guard that registers the quorum as open until the response is sent.
     pub(super) answer: Option<(oneshot::Sender<Result<Acknowledged, Error>>, QuorumGuard)>,
     pub(super) idempotency_claim: Option<IdempotencyClaim>,
     /// The time from which the response includes an explain trace.
     pub(super) explain_from: Option<Mono>,
-    /// Number of layout mismatches per owner that did not lead to a newer layout.
-    pub(super) layout_retries: Vec<(StoreId, u32)>,
+    /// The owner behind each layout mismatch that did not lead to a newer layout.
+    pub(super) layout_retries: Vec<StoreId>,
     /// The owners that were sent the write again because they had returned.
     pub(super) resent: Vec<StoreId>,
     /// The owners whose acks showed siblings that a blind delete or overwrite had not seen, or an expiry that conflicts
@@ -83,67 +79,66 @@ pub(super) struct WriteTask {
 }
 
 impl WriteTask {
+    /// Responds to the client with the quorum's decision.
     pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, coordinated: &VersionedWrite) {
         // From now on, a duplicate request finds its ID in the object.
         self.idempotency_claim = None;
 
-        let inner = &self.coordinator.inner;
-        let is_due = |from: Mono| from <= inner.env.clock.now();
-        let recorder = core.recorder().filter(|_| self.explain_from.is_some_and(is_due));
-        let explain = recorder.map(|recorder| recorder.explain(|store| self.located.describe(store)));
-
+        let explain = self.located.explain(core.recorder(), self.explain_from, || self.coordinator.now());
         let result = match action {
-            PutAction::Answer(counted) => {
-                let siblings = if coordinated.object.is_mergeable() { 1 } else { coordinated.object.siblings().len() };
-                if coordinated.replayed {
-                    inner.metrics.quorum.replays.inc();
-                }
-                if siblings > 1 {
-                    inner.metrics.quorum.sibling_writes.inc();
-                }
-                let expires_at = if self.expiry == ExpiryChange::Touch {
-                    coordinated.object.expiry_after_touch()
-                } else {
-                    expiry_of(&coordinated.object, coordinated.dot)
-                };
-                Ok(CoordinatedWrite {
-                    object: self.plan.return_body.then(|| coordinated.object.clone()),
-                    context: coordinated.object.context().clone(),
-                    generation: self.located.generation,
-                    digest: coordinated.digest,
-                    siblings: u32::try_from(siblings).unwrap_or(u32::MAX),
-                    alone: is_only_sibling(&coordinated.object, coordinated.dot),
-                    expires_at,
-                    replayed: coordinated.replayed,
-                    counted,
-                    explain,
-                })
-            }
+            PutAction::Answer(counted) => Ok(Acknowledged {
+                wrote: self.success(coordinated, counted, explain),
+                unseen: Unseen::of(self, coordinated),
+            }),
             PutAction::Fail { why, counted } => {
-                inner.metrics.quorum.unknown_writes.inc();
-                let Counted { answered, needed, n, layout, .. } = counted;
-                let waited = match why {
-                    PutFailure::DeadlinePassed => format!("in {:?}", self.plan.timeout),
-                    PutFailure::TooFewAcks => "and too few others are available".to_owned(),
-                };
-                let detail = format!(
-                    "{answered} of {needed} replicas acknowledged {waited}; the write may still have been \
-                     applied"
-                );
-                let mut error = Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail);
-                error.required = Some(needed);
-                error.answered = Some(answered);
-                error.n = Some(n);
-                error.layout = Some(layout);
-                self.located.report_replicas(&mut error, core.states());
-                error.explain = explain.map(Box::new);
-                Err(error)
+                Err(Error { explain: explain.map(Box::new), ..self.failure(why, counted, core) })
             }
             PutAction::Send { .. } | PutAction::Hint { .. } => return,
         };
-
-        let result = result.map(|wrote| Acknowledged { wrote, unseen: Unseen::of(self, coordinated) });
         self.respond(result);
+    }
+
+    fn success(&self, coordinated: &VersionedWrite, counted: Counted, explain: Option<Explain>) -> CoordinatedWrite {
+        let VersionedWrite { ref object, digest, dot, replayed, .. } = *coordinated;
+        let siblings = if object.is_mergeable() { 1 } else { object.siblings().len() };
+
+        let metrics = &self.coordinator.inner.metrics.quorum;
+        if replayed {
+            metrics.replays.inc();
+        }
+        if siblings > 1 {
+            metrics.sibling_writes.inc();
+        }
+
+        let is_touch = self.write.expiry == ExpiryChange::Touch;
+        CoordinatedWrite {
+            object: self.write.return_body.then(|| object.clone()),
+            context: object.context().clone(),
+            generation: self.located.generation,
+            digest,
+            siblings: u32::try_from(siblings).unwrap_or(u32::MAX),
+            // A replayed request's dot may have been superseded.
+            alone: object.is_only_sibling(dot),
+            expires_at: if is_touch { object.expiry_after_touch() } else { expiry_of(object, dot) },
+            replayed,
+            counted,
+            explain,
+        }
+    }
+
+    fn failure(&self, why: PutFailure, counted: Counted, core: &PutCore) -> Error {
+        self.coordinator.inner.metrics.quorum.unknown_writes.inc();
+
+        let Counted { answered, needed, .. } = counted;
+        let waited = match why {
+            PutFailure::DeadlinePassed => format!("in {:?}", self.write.timeout),
+            PutFailure::TooFewAcks => "and too few others are available".to_owned(),
+        };
+        let detail =
+            format!("{answered} of {needed} replicas acknowledged {waited}; the write may still have been applied");
+        let mut error = quorum_error(ErrorCode::WriteTimeout, detail, counted);
+        self.located.report_replicas(&mut error, core.states());
+        error
     }
 
     /// Reports an internal error if the client has no response yet. This should not happen: once all owners have
@@ -167,10 +162,4 @@ impl WriteTask {
 /// Returns the expiry time of the sibling `dot`, or `None` if it has no TTL or was superseded.
 fn expiry_of(object: &Object, dot: Dot) -> Option<Wall> {
     object.siblings().iter().find(|sibling| sibling.dot == dot)?.payloads.first()?.expires_at
-}
-
-/// Returns whether `dot` is the only sibling, so that the response may carry a context. A replayed request's dot may
-/// have been superseded.
-fn is_only_sibling(object: &Object, dot: Dot) -> bool {
-    object.is_only_sibling(dot)
 }

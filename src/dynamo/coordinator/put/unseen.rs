@@ -18,11 +18,11 @@ use futures_util::future::try_join_all;
 use super::task::WriteTask;
 use super::witnesses::Witnesses;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite, WriteExtras, WritePlan};
+use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
 use crate::dynamo::coordinator::predecessors::PredecessorQuery;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
-use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
+use crate::dynamo::replica::VersionedWrite;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
@@ -30,7 +30,7 @@ use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{Dot, ExpiryChange, Object, Sibling, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::StoreId;
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(5), cap: Duration::from_millis(200) };
 
@@ -38,8 +38,8 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(5), cap: Duration
 pub(super) struct Unseen {
     coordinator: Coordinator,
     located: Arc<ObjectRoute>,
-    plan: WritePlan,
-    keeps_expiry: bool,
+    write: QuorumWrite,
+
     first: VersionedWrite,
     /// The owners whose copies are compared.
     differing: Vec<StoreId>,
@@ -47,8 +47,6 @@ pub(super) struct Unseen {
     unanswered: Vec<StoreId>,
     /// The siblings at the first sign that the write was replaced. They include every earlier write that is left.
     possibly_earlier: OnceLock<Vec<Dot>>,
-    began: Mono,
-    deadline: Mono,
 }
 
 /// The reason that an attempt at the second round has failed.
@@ -74,7 +72,7 @@ impl Failure {
 impl Unseen {
     pub(super) fn of(task: &WriteTask, first: &VersionedWrite) -> Option<Box<Self>> {
         let is_update = task.located.kind().data_type().is_some();
-        if !is_update && !task.plan.is_blind_delete() {
+        if !is_update && !task.write.is_blind_delete() {
             return None;
         }
         // A retry may follow an attempt that failed after its first round.
@@ -83,7 +81,7 @@ impl Unseen {
             return None;
         }
         // Timestamps decide in an `lww` bucket, and a fallback has no copy to bring up to date.
-        if task.located.rules.last_write_wins || task.fallback_for.is_some() {
+        if task.located.rules.last_write_wins || task.write.fallback_for.is_some() {
             return None;
         }
         let buggify = &task.coordinator.inner.env.buggify;
@@ -94,14 +92,12 @@ impl Unseen {
         Some(Box::new(Self {
             coordinator: task.coordinator.clone(),
             located: Arc::clone(&task.located),
-            plan: task.plan.clone(),
-            keeps_expiry: task.expiry == ExpiryChange::Keep,
+            write: task.write.clone(),
+
             first: first.clone(),
             differing: task.differing.clone(),
             unanswered: Vec::new(),
             possibly_earlier: OnceLock::new(),
-            began: task.began,
-            deadline: task.deadline,
         }))
     }
 
@@ -109,22 +105,21 @@ impl Unseen {
     pub(super) async fn replace(&mut self, wrote: CoordinatedWrite) -> Result<CoordinatedWrite, Error> {
         let coordinator = self.coordinator.clone();
         let env = &coordinator.inner.env;
-        let mut attempt = 0;
+        let deadline = env.deadline(self.write.deadline());
+        let mut failures = 0;
         let cause = loop {
-            let time_left = self.deadline.since(env.clock.now());
-            let failure = match env.timeout(time_left, Box::pin(self.write_again())).await {
+            let failure = match env.timeout(deadline.left(), Box::pin(self.write_again())).await {
                 Ok(Ok(None)) => return Ok(wrote),
                 Ok(Ok(Some(again))) => return Ok(CoordinatedWrite { replayed: wrote.replayed, ..again }),
                 Ok(Err(failure)) => failure,
                 Err(_) => break "the timeout has passed".to_owned(),
             };
 
-            let delay = BACKOFF.delay(attempt, env.entropy.u64());
-            if !self.may_recover_from(&failure) || env.clock.now() + delay >= self.deadline {
+            let delay = env.backoff(BACKOFF, failures);
+            if !self.may_recover_from(&failure) || !deadline.pause(delay).await {
                 break failure.error.detail;
             }
-            env.clock.sleep(delay).await;
-            attempt += 1;
+            failures += 1;
         };
 
         let detail = match self.located.kind().data_type() {
@@ -135,8 +130,7 @@ impl Unseen {
     }
 
     fn witnesses<'a>(&'a self, located: &'a ObjectRoute) -> Witnesses<'a> {
-        let Self { coordinator, plan, first, deadline, .. } = self;
-        Witnesses { coordinator, located, plan, dot: first.dot, deadline: *deadline }
+        Witnesses { coordinator: &self.coordinator, located, write: &self.write, dot: self.first.dot }
     }
 
     /// Returns whether another attempt may succeed, and records the owner that it should do without.
@@ -153,11 +147,12 @@ impl Unseen {
         may_repeat && self.witnesses(&located).have_quorum_without(&[])
     }
 
+    /// Merges the differing owners' copies, and writes a second version if the result needs one.
     async fn write_again(&mut self) -> Result<Option<CoordinatedWrite>, Failure> {
         let coordinator = &self.coordinator.clone();
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = coordinator.inner.layout_manager.in_flight().take();
-        let located = coordinator.locate(&self.located.id)?.with_trace(self.plan.trace);
+        let located = coordinator.locate(&self.located.id)?.with_trace(self.write.trace);
         if located.generation != self.located.generation {
             // A node that has not learned of that yet still returns the earlier value.
             return Err(
@@ -179,34 +174,44 @@ impl Unseen {
         for copy in &copies {
             merged.merge(copy, &located.rules);
         }
-        let mut plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
-        let mut replaces = None;
-        let now = coordinator.inner.env.clock.wall();
+
+        let Some(write) = self.second_write(&located, &merged, &copies).await? else { return Ok(None) };
+        Ok(Some(coordinator.version_and_replicate(located, write, guard).await?.wrote))
+    }
+
+    /// Returns the write that removes what the first had missed. If there is none, repairs the differing `copies`.
+    async fn second_write(
+        &self,
+        located: &ObjectRoute,
+        merged: &Object,
+        copies: &[Object],
+    ) -> Result<Option<QuorumWrite>, Failure> {
+        let expiry = if self.write.expiry == ExpiryChange::Keep { ExpiryChange::Keep } else { ExpiryChange::Replace };
+        let mut write = QuorumWrite { expiry, floor: None, request: None, first_attempt: None, ..self.write.clone() };
+
+        let now = self.coordinator.inner.env.clock.wall();
         match located.kind().data_type() {
             Some(data_type) if merged.outlives_its_expiry(now) => {
-                plan.payload = Command::adopt_expiry(data_type).to_payload(now);
+                write.payload = Command::adopt_expiry(data_type).to_payload(now);
             }
-            None if merged.has_replaced(self.first.dot) => {
-                let earlier = self.earlier_siblings(&located, &merged).await?;
-                if earlier.is_empty() {
-                    return self.repair(&located, &merged, &copies).await.map(|()| None);
-                }
-                plan.supersedes = Supersedes::Covered(earlier);
-            }
-            None if self.needs_second_version(&located, &merged).await? => replaces = Some(self.first.dot),
-            None => return self.repair(&located, &merged, &copies).await.map(|()| None),
             Some(_) => return Ok(None),
+            None if merged.has_replaced(self.first.dot) => {
+                let earlier = self.earlier_siblings(located, merged).await?;
+                if earlier.is_empty() {
+                    return self.repair(located, merged, copies).await.map(|()| None);
+                }
+                write.supersedes = Supersedes::Covered(earlier);
+            }
+            None if self.needs_second_version(located, merged).await? => write.replaces = Some(self.first.dot),
+            None => return self.repair(located, merged, copies).await.map(|()| None),
         }
-        let expiry = if self.keeps_expiry { ExpiryChange::Keep } else { ExpiryChange::Replace };
-        let extras = WriteExtras { expiry, ..WriteExtras::default() };
-        let write = QuorumWrite { replaces, ..QuorumWrite::new(plan, extras, self.began, self.deadline) };
-        Ok(Some(coordinator.version_and_replicate(located, write, guard).await?.wrote))
+        Ok(Some(write))
     }
 
     /// Returns the siblings that would keep a read from showing only this write.
     fn other_siblings(&self, merged: &Object) -> Vec<Dot> {
         let now = self.coordinator.inner.peers.clock().now().earliest();
-        let is_visible = |sibling: &&Sibling| sibling.is_live(now) || sibling.is_tombstone() && self.plan.adds_value();
+        let is_visible = |sibling: &&Sibling| sibling.is_live(now) || sibling.is_tombstone() && self.write.adds_value();
         let dots = merged.siblings().iter().filter(is_visible).map(|sibling| sibling.dot);
         dots.filter(|dot| *dot != self.first.dot).collect()
     }
@@ -241,8 +246,9 @@ impl Unseen {
     /// A replay fails if there are any. The replica may have received the first attempt after that had succeeded, and so
     /// after a later write.
     async fn predecessors_among(&self, located: &ObjectRoute, siblings: Vec<Dot>) -> Result<VersionVector, Failure> {
-        let Self { ref coordinator, ref first, began, deadline, .. } = *self;
-        let query = PredecessorQuery { coordinator, located, write: first, began, deadline };
+        let Self { coordinator, write, first, .. } = self;
+        let query =
+            PredecessorQuery { coordinator, located, write: first, began: write.began, deadline: write.deadline() };
         // The siblings that a replay finds may be old, so it does not wait for them to be replaced.
         let outcome = if first.replayed { Outcome::Unknown } else { Outcome::NotApplied };
         let conflict = || Error::new(ErrorCode::WriteTimeout, outcome, "another request has also written the key");
@@ -284,7 +290,7 @@ impl Unseen {
         }
 
         let read = RequestBody::Read(Read::for_recovery(located.target(), None));
-        let budget = self.deadline.since(inner.env.clock.now());
+        let budget = self.coordinator.time_left(self.write.deadline());
         let call = inner.peers.traced(located.trace).call(owner, read, located.version(), budget);
         let copy = match self.witnesses(located).ask(owner, async { call.await.ok()?.into_body() }).await {
             Some(ReplyBody::Copy(copy)) => copy,
@@ -296,15 +302,7 @@ impl Unseen {
         };
 
         let record = copy.record.ok_or_else(failed)?;
-        let merge = MergeRequest {
-            place: located.place.clone(),
-            record: record.clone(),
-            rules: located.rules,
-            class: located.class,
-            flush: false,
-            cause: MergeCause::Repair,
-            epoch: Epoch(copy.epoch),
-        };
+        let merge = located.repair_request(record.clone(), Epoch(copy.epoch));
         inner.replica.merge(merge).await.map_err(|error| self.coordinator.client_error(&error))?;
         decode_object(record).map_err(|_| failed())
     }

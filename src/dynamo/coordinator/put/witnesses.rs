@@ -7,28 +7,27 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::WritePlan;
+use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Silence;
 use crate::platform::transport::messages::{ReplyBody, RequestBody, Write};
 use crate::protocol::causality::Dot;
 use crate::protocol::gc::Epoch;
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::StoreId;
 
 /// The owners of a key that this node has written.
 #[derive(Clone, Copy)]
 pub(super) struct Witnesses<'a> {
     pub(super) coordinator: &'a Coordinator,
     pub(super) located: &'a ObjectRoute,
-    pub(super) plan: &'a WritePlan,
+    pub(super) write: &'a QuorumWrite,
     /// The version of the first round.
     pub(super) dot: Dot,
-    pub(super) deadline: Mono,
 }
 
 impl Witnesses<'_> {
     fn is_quorum(self, counts: impl Fn(StoreId) -> bool) -> bool {
-        let requirement = self.coordinator.write_requirement(self.located, self.plan.w);
+        let requirement = self.coordinator.write_requirement(self.located, self.write.w);
         requirement.is_ok_and(|requirement| requirement.feasible(counts).is_ok())
     }
 
@@ -60,14 +59,12 @@ impl Witnesses<'_> {
 
     /// Sends the local copy, which has the write or a successor, to another owner. Returns `None` unless that stores it.
     pub(super) async fn send_local_copy(self, owner: StoreId) -> Option<()> {
-        let Self { coordinator, located, plan, dot, deadline } = self;
-        let inner = &coordinator.inner;
+        let Self { coordinator, located, write, dot } = self;
         let (record, Epoch(epoch)) = coordinator.reread_for_resend(&located.place, dot).await?;
-        let write = Write { target: located.target(), record, epoch, flush: plan.durable > 0, repair: true };
+        let copy = Write { target: located.target(), record, epoch, flush: write.durable > 0, repair: true };
 
-        let budget = deadline.since(inner.env.clock.now());
-        let peers = inner.peers.traced(located.trace);
-        let call = peers.call_in(owner, RequestBody::Write(write), located.version(), located.older_versions(), budget);
+        let call =
+            coordinator.call_replica(located, owner, RequestBody::Write(copy), coordinator.time_left(write.deadline()));
         matches!(call.await.ok()?.into_body(), Some(ReplyBody::Written(_))).then_some(())
     }
 

@@ -15,15 +15,14 @@ use tokio::sync::oneshot;
 
 use super::record::{Hint, HintedObject, hint_key, hint_size};
 use super::{HintOp, HintWork};
-use crate::dynamo::replica::WriteFailure;
 use crate::dynamo::replica::place::Place;
-use crate::dynamo::replica::requests::client_write::{ClientWriteRequest, VersionedWrite};
-use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteChecks};
+use crate::dynamo::replica::requests::client_write::{LocalWrite, VersionedWrite};
+use crate::dynamo::replica::shard::{Op, Shard};
+use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteFailure};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::types::{PartitionId, StoreId, Wall};
+use crate::protocol::types::{PartitionId, Stamp, StoreId, Wall};
 
 /// A request to store an object as a fallback for a replica.
 #[derive(Clone, Debug)]
@@ -81,13 +80,12 @@ impl Shard {
     pub(in crate::dynamo::replica) fn write_as_fallback(
         &mut self,
         work: &mut HintWork,
-        request: &ClientWriteRequest,
+        write: &LocalWrite,
         owner: StoreId,
-        checks: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_writable()?;
 
-        let place = &request.place;
+        let place = &write.place;
         let known = self.slot(work, owner, &place.stored)?.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
         let object = hinted_object(known.as_ref())?;
@@ -96,8 +94,7 @@ impl Shard {
             0 => self.env.entropy.u64().max(1),
             tenure => tenure,
         };
-        let above = crate::protocol::types::Stamp::default();
-        let mut minted = self.assign_version(&object, request, Some(tenure), above, checks)?;
+        let mut minted = self.assign_version(&object, write, Some(tenure), Stamp::default())?;
         // A write with no earlier hint contains no old data, so it can use the current epoch.
         minted.epoch = known.map_or_else(|| self.hint_epoch(place.partition), |existing| Epoch(existing.epoch));
         if minted.replayed {
@@ -196,10 +193,7 @@ impl Replica {
         self.inject_overload()?;
         let (answer, answered) = oneshot::channel();
         let partition = request.place.partition;
-        self.send(
-            partition,
-            crate::dynamo::replica::shard::Op::Hint(HintOp::Keep { request: Box::new(request), answer }),
-        )?;
+        self.send(partition, Op::Hint(HintOp::Keep { request: Box::new(request), answer }))?;
         answered.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 
@@ -209,7 +203,6 @@ impl Replica {
         place: Place,
         rules: MergeRules,
     ) -> Result<Option<(Bytes, u64)>, ReplicaError> {
-        let at: PartitionId = place.partition;
-        self.run(at, move |shard| shard.merged_value_hints(&place, &rules)).await?
+        self.run(place.partition, move |shard| shard.merged_value_hints(&place, &rules)).await?
     }
 }

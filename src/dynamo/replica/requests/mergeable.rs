@@ -1,9 +1,9 @@
 //! The storage step of an update to a counter, set or map.
 
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{ClientWriteRequest, ReplicaError, VersionedWrite};
+use crate::dynamo::replica::{LocalWrite, ReplicaError, VersionedWrite};
+use crate::protocol::causality::Object;
 use crate::protocol::causality::mergeable::{Applied, Command, Rejection, Writer};
-use crate::protocol::causality::{Object, digest_of_record, encode_object};
 use crate::protocol::gc::GcState;
 use crate::protocol::types::Stamp;
 
@@ -33,31 +33,27 @@ impl Shard {
     pub(super) fn apply_update(
         &self,
         local: &Object,
-        request: &ClientWriteRequest,
+        write: &LocalWrite,
         command: &Command,
         writer: Writer,
     ) -> Result<VersionedWrite, WriteFailure> {
-        let (object, dot, replayed) = match command.apply(local, &request.write, writer) {
-            Err(rejection) => return Err(WriteFailure::Rejected(rejection)),
-            Ok(Applied::Replayed(dot)) => (local.clone(), dot, true),
-            Ok(Applied::Written(minted)) if minted.dot.stamp == Stamp(u64::MAX) => {
-                return Err(ReplicaError::EndOfTime.into());
-            }
-            Ok(Applied::Written(minted)) => {
-                let (object, _) =
-                    self.gc_states.strip_collected(&request.place, minted.object, GcState::strip_outgoing);
-                (object, minted.dot, false)
-            }
+        let epoch = self.epoch(write.place.partition);
+        let minted = match command.apply(local, &write.change, writer).map_err(WriteFailure::Rejected)? {
+            Applied::Replayed(dot) => return Ok(VersionedWrite::encode(local.clone(), dot, true, epoch)),
+            Applied::Written(minted) => minted,
         };
-        let record = encode_object(&object);
-        if !replayed {
-            if record.len() > request.max_object && object.siblings().len() > local.siblings().len() {
-                return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: request.max_object }.into());
-            }
-            self.metrics.replica.minted.inc();
+        if minted.dot.stamp == Stamp(u64::MAX) {
+            return Err(ReplicaError::EndOfTime.into());
         }
-        let digest = digest_of_record(&record);
-        let epoch = self.epoch(request.place.partition);
-        Ok(VersionedWrite { object, record, digest, dot, replayed, epoch })
+
+        let (object, _) = self.gc_states.strip_collected(&write.place, minted.object, GcState::strip_outgoing);
+        let versioned = VersionedWrite::encode(object, minted.dot, false, epoch);
+        let bytes = versioned.record.len();
+        if bytes > write.max_object && versioned.object.siblings().len() > local.siblings().len() {
+            return Err(ReplicaError::ObjectTooLarge { bytes, most: write.max_object }.into());
+        }
+
+        self.metrics.replica.minted.inc();
+        Ok(versioned)
     }
 }

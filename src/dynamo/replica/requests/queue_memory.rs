@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::dynamo::replica::ClientWriteRequest;
+use crate::dynamo::replica::LocalWrite;
 use crate::dynamo::replica::Replica;
 use crate::dynamo::replica::hints::HintOp;
 use crate::dynamo::replica::shard::Op;
@@ -39,7 +39,7 @@ impl Op {
             Self::MergeMany { requests, .. } => requests.iter().map(|request| request.record.len()).sum(),
             Self::Vote { request, .. } => request.record.len(),
             Self::Hint(HintOp::Keep { request, .. }) => request.record.len(),
-            Self::ClientWrite { write, .. } => size_of_write(&write.request),
+            Self::ClientWrite { write, .. } => size_of_write(write),
             Self::AddToRegister { request, .. } => size_of_write(request),
             Self::Read { .. } | Self::Flush { .. } | Self::Hint(_) | Self::Run(_) | Self::Stop => 0,
         }
@@ -53,8 +53,8 @@ impl Replica {
     }
 }
 
-fn size_of_write(request: &ClientWriteRequest) -> usize {
-    let payload = &request.write.payload;
+fn size_of_write(request: &LocalWrite) -> usize {
+    let payload = &request.change.payload;
     let meta: usize = payload.meta.values().map(String::len).sum();
     request.place.stored.len() + payload.value.as_ref().map_or(0, |value| value.len()) + meta
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::dynamo::replica::shard::{Loaded, Op, Shard};
-use crate::dynamo::replica::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite, WriteChecks};
+use crate::dynamo::replica::{LocalWrite, MergeRequest, Replica, ReplicaError, VersionedWrite};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::{Dot, Object, Sibling};
 use crate::protocol::gc::{Epoch, StaleEpochError};
@@ -38,7 +38,7 @@ impl Replica {
     /// Adds a promise or proposal. Returns it as soon as it has a dot, with a future for its commit.
     pub(crate) async fn add_to_register(
         &self,
-        request: ClientWriteRequest,
+        request: LocalWrite,
         phase: Phase,
     ) -> Result<Option<(VersionedWrite, impl Future<Output = Result<bool, ReplicaError>> + Send + use<>)>, ReplicaError>
     {
@@ -84,7 +84,7 @@ impl Shard {
     pub(in crate::dynamo::replica) fn add_to_register(
         &mut self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
-        request: &ClientWriteRequest,
+        request: &LocalWrite,
         phase: Phase,
     ) -> Added {
         self.check_can_start(request)?;
@@ -104,7 +104,7 @@ impl Shard {
             return Ok(None);
         }
 
-        let added = self.assign_version(&entry.object, request, None, floor, WriteChecks::default())?;
+        let added = self.assign_version(&entry.object, request, None, floor)?;
         // A new actor may have forgotten proposals under the old one's ballot.
         if basis.is_some_and(|basis| basis.actor != added.dot.actor) {
             return Ok(None);
