@@ -231,7 +231,7 @@ impl Admission {
         let quickest = self.min_delay_us.swap(NO_SAMPLE, Ordering::Relaxed);
         LoadSample {
             usual: Duration::from_micros(self.baseline_us.load(Ordering::Relaxed)),
-            quickest: Some(Duration::from_micros(quickest)).filter(|_| quickest != NO_SAMPLE),
+            quickest: (quickest != NO_SAMPLE).then(|| Duration::from_micros(quickest)),
             ended: self.completed.swap(0, Ordering::Relaxed),
             waiting: self.waiting.load(Ordering::Relaxed),
         }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::state::{Coordinator, time_left};
+use super::state::Coordinator;
 use crate::dynamo::peers::SETTLING_TIME;
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Mono;
@@ -20,7 +20,7 @@ const MIN_TIME_LEFT: Duration = Duration::from_millis(100);
 /// Waits briefly and returns `true` if a verdict that is about to change may have caused `error`.
 pub(crate) async fn wait(coordinator: &Coordinator, error: &Error, timeout: Duration, deadline: Mono) -> bool {
     let inner = &coordinator.inner;
-    let left = time_left(deadline, inner.env.clock.now());
+    let left = coordinator.time_left(deadline);
     if error.code != ErrorCode::ClockDrift || left <= MIN_TIME_LEFT || timeout.saturating_sub(left) >= SETTLING_TIME {
         return false;
     }

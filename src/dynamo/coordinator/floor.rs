@@ -96,19 +96,22 @@ impl Coordinator {
         requirements: ReadRequirements,
         read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
-        let Some(floor) = requirements.floor.clone() else {
-            return self.read_from_owners(located, requirements, HintReplies::default(), read).await;
-        };
-
+        let floor = requirements
+            .floor
+            .as_ref()
+            .map(|floor| SessionFloor { generation: located.generation, seen: floor.seen.clone() });
         let id = located.id.clone();
-        let generation = located.generation;
         let found = self.read_from_owners(located, requirements, HintReplies::default(), read).await?;
 
-        if covers_versions(&found, &floor.seen) || self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
-            return Ok(found);
+        match floor {
+            Some(floor)
+                if !covers_versions(&found, &floor.seen)
+                    && !self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) =>
+            {
+                self.search_hints_for_floor(&id, &floor, read).await
+            }
+            _ => Ok(found),
         }
-        let floor = SessionFloor { generation, seen: floor.seen };
-        self.search_hints_for_floor(&id, &floor, read).await
     }
 
     /// Queries every member for hints, then reads the owners again. Used when no owner's copy covers the session floor.
@@ -120,7 +123,7 @@ impl Coordinator {
     ) -> Result<CoordinatedRead, Error> {
         let located = read.locate(id)?;
         let holders = located.possible_hint_holders();
-        let hints = self.read_hints(&located, &holders, self.time_left(read.deadline) / 2).await;
+        let hints = self.read_hints(&located, &holders, read.deadline).await;
 
         // Read the owners last: a hint that was just handed off has reached its owner by now.
         let again = self.plan_read(&located, read.options, Some(floor))?;

@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements};
 use super::replies::{is_layout_mismatch, may_succeed_elsewhere, not_applied_error};
-use super::state::{Coordinator, time_left};
+use super::state::Coordinator;
 use super::withdrawal::is_withdrawn;
 use crate::dynamo::peers::{ExtensionError, Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
@@ -107,7 +107,7 @@ impl Coordinator {
         let mut requests = FuturesUnordered::new();
 
         loop {
-            let rest = time_left(deadline, self.inner.env.clock.now());
+            let rest = self.time_left(deadline);
             let host = if rest.is_zero() { None } else { hosts.next() };
             requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
 
@@ -192,13 +192,13 @@ impl Coordinator {
         mut hosts: Vec<StoreId>,
         mut last: Error,
     ) -> Result<CoordinatedWrite, Error> {
-        let timeout = time_left(write.deadline(), self.inner.env.clock.now());
+        let timeout = self.time_left(write.deadline());
         Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
 
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for host in hosts {
-            if self.inner.env.clock.now() >= write.deadline() {
+            if self.now() >= write.deadline() {
                 break;
             }
 
@@ -207,7 +207,7 @@ impl Coordinator {
                 Ok(reply) => reply.into_body(),
                 Err(error) if error.is_definitely_undelivered() => {
                     let detail = format!("{} could not be reached: {error}", located.name(host));
-                    last = self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail));
+                    last = self.refuse_for_now(ErrorCode::ReplicasFailed, detail);
                     continue;
                 }
                 Err(error) => {
@@ -244,7 +244,7 @@ impl Coordinator {
     }
 
     async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
-        let budget = || time_left(write.deadline(), self.inner.env.clock.now());
+        let budget = || self.time_left(write.deadline());
         let peers = self.inner.peers.traced(located.trace);
         let message = forwarded_write_message(located, write);
         let QuorumWrite { first_attempt, lookup, expiry, .. } = *write;
@@ -295,7 +295,7 @@ impl Coordinator {
                 located.route.home
             )
         };
-        self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail))
+        self.refuse_for_now(ErrorCode::QuorumUnavailable, detail)
     }
 
     pub(crate) async fn handle_forward_refusal(
@@ -318,7 +318,7 @@ impl Coordinator {
             RefusalCode::Stopping => ErrorCode::NotServing,
             _ => ErrorCode::ReplicasFailed,
         };
-        self.with_retry_after(Error::refused(code, format!("{}: {}", located.name(host), refused.detail)))
+        self.refuse_for_now(code, format!("{}: {}", located.name(host), refused.detail))
     }
 }
 
@@ -428,6 +428,7 @@ pub(crate) fn malformed_reply_error(outcome: Outcome) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dynamo::coordinator::replies::can_retry_elsewhere;
     use crate::protocol::gc::StaleEpochError;
 
     #[test]

@@ -21,7 +21,7 @@ use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
 use super::restart_retry::RestartRetry;
-use super::state::{Coordinator, time_left};
+use super::state::Coordinator;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::messages::RequestBody;
@@ -154,7 +154,7 @@ impl Coordinator {
 
     /// Returns whether to retry a failed operation: the layouts have changed since it started, and time remains.
     pub(crate) fn can_retry_in_new_layout(&self, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
-        let can_retry = self.layouts_changed(snapshot) && !time_left(deadline, self.inner.env.clock.now()).is_zero();
+        let can_retry = self.layouts_changed(snapshot) && !self.time_left(deadline).is_zero();
         if can_retry {
             self.inner.metrics.layout.retries.inc();
         }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::state::{Coordinator, time_left};
+use super::state::Coordinator;
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Mono;
 
@@ -18,14 +18,11 @@ const MIN_TIME_LEFT: Duration = Duration::from_millis(100);
 impl Coordinator {
     /// Waits briefly and returns `true` if a member that is just joining may have caused `error`.
     pub(crate) async fn wait_for_join_retry(&self, error: &Error, deadline: Mono) -> bool {
-        let clock = &self.inner.env.clock;
-        let retries = matches!(error.code, ErrorCode::QuorumUnavailable | ErrorCode::ReplicasFailed)
-            && time_left(deadline, clock.now()) > MIN_TIME_LEFT
-            && self.is_member_arriving(error);
-        if retries {
-            clock.sleep(RETRY_DELAY).await;
-        }
-        retries
+        let deadline = self.inner.env.deadline(deadline);
+        matches!(error.code, ErrorCode::QuorumUnavailable | ErrorCode::ReplicasFailed)
+            && deadline.left() > MIN_TIME_LEFT
+            && self.is_member_arriving(error)
+            && deadline.pause(RETRY_DELAY).await
     }
 
     fn is_member_arriving(&self, error: &Error) -> bool {
@@ -36,7 +33,7 @@ impl Coordinator {
         }
 
         let up = self.inner.peers.up();
-        let now = self.inner.env.clock.now();
+        let now = self.now();
         let oldest = &snapshot.chain.layouts()[0];
         let joiners =
             snapshot.newest().members().iter().filter(|member| oldest.member_by_store(member.store).is_none());

@@ -7,7 +7,7 @@ use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 use crate::protocol::causality::{decode_object, digest_of_record};
-use crate::protocol::quorum::{NoVote, ReplicaReply, Requirement};
+use crate::protocol::quorum::{LevelError, NoVote, ReplicaReply, Requirement};
 use crate::protocol::types::Digest;
 
 /// Maps a failed RPC to the reason that the replica does not count towards the quorum.
@@ -68,6 +68,10 @@ pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
         other => other.to_string(),
     };
     Error::new(code, Outcome::NotApplied, detail)
+}
+
+pub(super) fn level_error(error: LevelError) -> Error {
+    Error::refused(ErrorCode::BadParameter, error.to_string())
 }
 
 /// Builds the error of an operation that has missed its quorum, and so has an unknown outcome.

@@ -17,7 +17,7 @@ impl RestartRetry {
 
     /// Returns whether the read lacked replicas, a member has returned since its last attempt, and time remains.
     pub(super) fn is_due(&mut self, coordinator: &Coordinator, error: &Error) -> bool {
-        let now = coordinator.inner.env.clock.now();
+        let now = coordinator.now();
         let attempted_at = std::mem::replace(&mut self.attempted_at, now);
         matches!(error.code, ErrorCode::ReplicasFailed | ErrorCode::ReadTimeout)
             // The retry has no delay, so it would spin on an attempt that takes no time.

@@ -23,7 +23,7 @@ use super::operation::{
     CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
 };
 use super::replies::{can_retry_elsewhere, classify_call_error, may_succeed_elsewhere, reply_of_body, reply_of_read};
-use super::state::{Coordinator, time_left};
+use super::state::Coordinator;
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody};
@@ -83,7 +83,7 @@ impl Coordinator {
     pub(super) fn hints_full(&self) -> Error {
         let detail = "hint storage on the fallback nodes is full; bring the down owners back or raise \
          `node.hints.max_bytes`; nothing was sent";
-        self.with_retry_after(Error::refused(ErrorCode::HintsFull, detail))
+        self.refuse_for_now(ErrorCode::HintsFull, detail)
     }
 
     /// Forwards a write to an owner. If none accepts it, a fallback coordinates it: this node, or else another.
@@ -145,7 +145,7 @@ impl Coordinator {
             "{reason}; a fallback node cannot determine which values this write replaces, so send the context from \
              an earlier read; nothing was done"
         );
-        self.with_retry_after(Error::refused(code, detail))
+        self.refuse_for_now(code, detail)
     }
 
     /// Chooses the owner that this node replaces when it coordinates as a fallback, preferring one that is down. `last`
@@ -174,23 +174,19 @@ impl Coordinator {
         let owner = located.fallbacks().owner_for(self.inner.me, down.into_iter().chain(up));
         owner.ok_or_else(|| {
             let detail = "this node is not a fallback for the key";
-            self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
+            self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
     }
 
-    /// Reads the object's hints from all fallbacks that are up, waiting at most `timeout` for each.
-    pub(super) async fn read_fallback_hints(&self, located: &ObjectRoute, timeout: Duration) -> HintReplies {
+    /// Reads the object's hints from all fallbacks that are up.
+    async fn read_fallback_hints(&self, located: &ObjectRoute, deadline: Mono) -> HintReplies {
         let fallbacks: Vec<StoreId> = located.fallbacks().stores().collect();
-        self.read_hints(located, &fallbacks, timeout).await
+        self.read_hints(located, &fallbacks, deadline).await
     }
 
-    /// Reads the object's hints from those of the given nodes that are up.
-    pub(super) async fn read_hints(
-        &self,
-        located: &ObjectRoute,
-        holders: &[StoreId],
-        timeout: Duration,
-    ) -> HintReplies {
+    /// Reads the object's hints from those of the given nodes that are up, in at most half of the remaining time.
+    pub(super) async fn read_hints(&self, located: &ObjectRoute, holders: &[StoreId], deadline: Mono) -> HintReplies {
+        let timeout = self.time_left(deadline) / 2;
         let up = self.inner.peers.up();
         let me = self.inner.me;
         let fallbacks: Vec<StoreId> =
@@ -226,19 +222,20 @@ impl Coordinator {
         }
 
         let read = Read::new(located.target(), None);
-        match self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout).await {
-            Ok(reply) => match reply.into_body() {
-                Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
-                    (ReplicaReply::NoVote(NoVote::Failed), nothing)
-                }
-                Some(ReplyBody::Copy(copy)) => {
-                    let epoch = if copy.held() == CopyStatus::Object { Epoch(copy.epoch) } else { nothing };
-                    (reply_of_body(Some(ReplyBody::Copy(copy))), epoch)
-                }
-                body => (reply_of_body(body), nothing),
-            },
-            Err(error) => (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
-        }
+        let call = self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout);
+        let body = match call.await {
+            Ok(reply) => reply.into_body(),
+            Err(error) => return (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
+        };
+
+        let epoch = match &body {
+            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
+                return (ReplicaReply::NoVote(NoVote::Failed), nothing);
+            }
+            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Object => Epoch(copy.epoch),
+            _ => nothing,
+        };
+        (reply_of_body(body), epoch)
     }
 
     /// Reads with a sloppy quorum: merges in the fallbacks' hints and counts fallbacks in place of down owners.
@@ -248,8 +245,7 @@ impl Coordinator {
         requirements: ReadRequirements,
         read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
-        let half = self.time_left(read.deadline) / 2;
-        let hints = self.read_fallback_hints(&located, half).await;
+        let hints = self.read_fallback_hints(&located, read.deadline).await;
 
         let up = self.inner.peers.up();
         let me = self.inner.me;
@@ -287,8 +283,7 @@ impl Coordinator {
     /// Copies other fallbacks' hints before coordinating a write with an Idempotency-Key as a fallback, to detect
     /// duplicates.
     pub(super) async fn fetch_hints_for_deduplication(&self, located: &ObjectRoute, owner: StoreId, deadline: Mono) {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let hints = self.read_fallback_hints(located, half).await;
+        let hints = self.read_fallback_hints(located, deadline).await;
         let Some(object) = hints.object else { return };
         // Deduplication is best effort, as it is among owners.
         let _ = self.store_local_hint(located, owner, encode_object(&object), hints.epoch, false).await;

@@ -14,6 +14,7 @@ use super::object_route::ObjectRoute;
 use super::put::WriteDrivers;
 use super::read_memory::ReadMemory;
 use super::relay_buffer::RelayBuffer;
+use super::replies::level_error;
 use super::route::Routes;
 use super::write_memory::WriteLimits;
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
@@ -178,10 +179,11 @@ impl Coordinator {
 
     /// Returns an operation's explain recorder and the time from which its trace is included in the response.
     pub(crate) fn recorder(&self, queried: bool, began: Mono) -> (Option<Recorder>, Option<Mono>) {
-        let slow = Some(self.slow_threshold()).filter(|slow| !slow.is_zero());
-        let recorder =
-            if queried { Some(Recorder::new(began)) } else { slow.map(|_| Recorder::without_versions(began)) };
-        (recorder, if queried { Some(began) } else { slow.map(|slow| began + slow) })
+        if queried {
+            return (Some(Recorder::new(began)), Some(began));
+        }
+        let slow = self.slow_threshold();
+        if slow.is_zero() { (None, None) } else { (Some(Recorder::without_versions(began)), Some(began + slow)) }
     }
 
     pub(crate) fn admit(&self) -> Result<InFlightSlot, Error> {
@@ -189,18 +191,21 @@ impl Coordinator {
         if self.inner.in_flight.fetch_add(1, Ordering::Relaxed) < self.inner.max_in_flight() {
             return Ok(admitted);
         }
-        Err(self.overloaded_error(self.in_flight_limit_message()))
+        Err(self.in_flight_limit_error())
     }
 
-    fn in_flight_limit_message(&self) -> String {
-        format!("this node is at its limit of {} in-flight operations; retry later", self.inner.max_in_flight())
+    fn in_flight_limit_error(&self) -> Error {
+        self.overloaded_error(format!(
+            "this node is at its limit of {} in-flight operations; retry later",
+            self.inner.max_in_flight()
+        ))
     }
 
     /// Returns and counts an `overloaded` error if a read (or, with `writes`, a write) would not be admitted now.
     /// Calling this before parsing a request makes load shedding cheaper.
     pub fn reject_if_overloaded(&self, writes: bool) -> Result<(), Error> {
         if self.in_flight() >= self.inner.max_in_flight() {
-            return Err(self.overloaded_error(self.in_flight_limit_message()));
+            return Err(self.in_flight_limit_error());
         }
         self.admission(writes).refuse_if_full().map_err(|detail| self.overloaded_error(detail))
     }
@@ -243,9 +248,14 @@ impl Coordinator {
     }
 
     /// Builds an `overloaded` error and counts it in the metrics.
-    fn overloaded_error(&self, detail: impl ToString) -> Error {
+    pub(super) fn overloaded_error(&self, detail: impl ToString) -> Error {
         self.inner.metrics.quorum.overloaded.inc();
-        self.with_retry_after(Error::refused(ErrorCode::Overloaded, detail.to_string()))
+        self.refuse_for_now(ErrorCode::Overloaded, detail.to_string())
+    }
+
+    /// Builds the error of a request that was not applied, and may succeed after a delay.
+    pub(super) fn refuse_for_now(&self, code: ErrorCode, detail: impl Into<String>) -> Error {
+        self.with_retry_after(Error::refused(code, detail))
     }
 
     /// Adds a retry delay, with jitter so that clients rejected together do not retry together.
@@ -272,13 +282,13 @@ impl Coordinator {
     pub(super) fn member_routes(&self) -> Result<(Arc<LayoutSnapshot>, Arc<Routes>), Error> {
         let Some((known, routes)) = self.routes() else {
             let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
-            return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+            return Err(self.refuse_for_now(ErrorCode::NotServing, detail));
         };
 
         let layout = known.newest();
         if !known.is_member() && !known.is_guest() {
             let detail = format!("this node was removed from the cluster by layout {}", layout.version());
-            return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+            return Err(self.refuse_for_now(ErrorCode::NotServing, detail));
         }
         Ok((known, routes))
     }
@@ -330,19 +340,17 @@ impl Coordinator {
     }
 
     pub(crate) fn write_requirement(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
-        let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         match injected_bugs::wrong_replica_sets(&self.inner.env.buggify, located) {
-            None => located.route.write_requirement(level).map_err(to_error),
-            Some(live) => requirement(level, &live, &located.route.home).map_err(to_error),
+            None => located.route.write_requirement(level).map_err(level_error),
+            Some(live) => requirement(level, &live, &located.route.home).map_err(level_error),
         }
     }
 
     pub(super) fn read_requirement(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
-        let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         if level == Level::Any {
-            return Err(to_error(LevelError::AnyReads));
+            return Err(level_error(LevelError::AnyReads));
         }
-        located.route.read_requirement(level).map_err(to_error)
+        located.route.read_requirement(level).map_err(level_error)
     }
 
     /// Returns the live layouts in which this node may accept the write now, or `None` if it is not an owner.
@@ -368,7 +376,7 @@ impl Coordinator {
         let Unavailable { live, required, n, .. } = short;
         let detail = format!("{live} of {n} replicas are up{older} and {required} are needed; nothing was sent");
 
-        let mut error = self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail));
+        let mut error = self.refuse_for_now(ErrorCode::QuorumUnavailable, detail);
         error.required = u32::try_from(*required).ok();
         error.answered = Some(0);
         error.n = u32::try_from(*n).ok();
@@ -431,7 +439,7 @@ impl Coordinator {
         } else {
             let detail =
                 "a request with this Idempotency-Key is already in progress on this node; retry after it completes";
-            Err(self.with_retry_after(Error::refused(ErrorCode::IdempotencyInFlight, detail)))
+            Err(self.refuse_for_now(ErrorCode::IdempotencyInFlight, detail))
         }
     }
 }

@@ -50,10 +50,7 @@ impl Coordinator {
         let id = ObjectId::new(bucket, key);
 
         let settings = layout.settings(&id.bucket);
-        if target.generation != settings.generation {
-            let detail = format!("bucket generation mismatch: this node has generation {}", settings.generation);
-            return Err(RefusalReply::new(RefusalCode::Layout, detail));
-        }
+        check_generation(target.generation, settings.generation)?;
 
         let place = Place::of(layout.grid(), &id, target.generation);
         let rules = settings.kind().merge_rules(self.inner.idempotency_window);
@@ -86,6 +83,16 @@ impl Coordinator {
         };
         RefusalReply { live: refusal.live, ..RefusalReply::new(reason, detail) }
     }
+}
+
+pub(super) fn check_generation(requested: u64, current: u64) -> Result<(), RefusalReply> {
+    if requested == current {
+        return Ok(());
+    }
+    Err(RefusalReply::new(
+        RefusalCode::Layout,
+        format!("bucket generation mismatch: this node has generation {current}"),
+    ))
 }
 
 pub(super) fn malformed_refusal(detail: impl ToString) -> RefusalReply {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::record_memory::{ByteLimit, RecordMemory, RecordPermit, SMALL_RECORD_BYTES};
 use super::state::{Coordinator, Inner};
 use crate::dynamo::replica::{LocalRead, Place};
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 
 /// A write holds its record as stored, as rebuilt, in a commit, and in messages or a response.
 const RECORD_COPIES: usize = 4;
@@ -47,14 +47,13 @@ impl<'a> WriteMemory<'a> {
             return Ok(RecordPermit::default());
         }
 
-        let Inner { env, write_limits, metrics, .. } = &*self.0.inner;
-        let deadline = env.clock.now() + *timeout;
+        let Inner { env, write_limits, .. } = &*self.0.inner;
+        let deadline = env.deadline_in(*timeout);
         let permit = env.timeout(*timeout / 4 * 3, write_limits.updates.take(UPDATE_COPIES * bytes)).await;
-        *timeout = deadline.since(env.clock.now());
+        *timeout = deadline.left();
         permit.map_err(|_| {
-            metrics.quorum.overloaded.inc();
             let detail = "the node has reached its memory limit for large updates (node.limits.responses); retry later";
-            self.0.with_retry_after(Error::refused(ErrorCode::Overloaded, detail))
+            self.0.overloaded_error(detail)
         })
     }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::ReadContext;
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
 use super::first_round::{Due, FirstRound, LocalCopy, ReadTimer};
@@ -12,10 +14,10 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
-use crate::dynamo::coordinator::replies::is_layout_mismatch;
+use crate::dynamo::coordinator::replies::{is_layout_mismatch, quorum_error};
 use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
-use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
-use crate::kv::{Counted, Error, ErrorCode, Outcome};
+use crate::dynamo::replica::{MergeRequest, ReplicaError};
+use crate::kv::{Counted, Error, ErrorCode};
 use crate::platform::env::{BoxFuture, bugs};
 use crate::platform::request::Step;
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Write};
@@ -151,12 +153,12 @@ impl ReadAttempt {
                 biased;
                 event = timer.next_event(&mut self.pending) => event,
                 () = self.hedge_memory.wait() => {
-                    self.hedge(self.now());
+                    self.hedge(self.coordinator.now());
                     continue;
                 }
             };
 
-            let now = self.now();
+            let now = self.coordinator.now();
             if let Some(event) = event {
                 self.on_event(now, event);
                 continue;
@@ -209,13 +211,9 @@ impl ReadAttempt {
         };
 
         // Reading the clock has a cost, so do it only for explain.
-        let now = if self.explain { self.now() } else { now };
+        let now = if self.explain { self.coordinator.now() } else { now };
         let actions = self.handle_event(now, event);
         self.perform(now, actions);
-    }
-
-    fn now(&self) -> Mono {
-        self.coordinator.inner.env.clock.now()
     }
 
     /// Returns whether a GC epoch was sealed between two replies, or before a read repair arrived.
@@ -256,8 +254,7 @@ impl ReadAttempt {
     }
 
     async fn finish_repairs(mut self) {
-        let clock = Arc::clone(&self.coordinator.inner.env.clock);
-        let mut enough = clock.sleep(BACKGROUND_REPAIR_TIMEOUT);
+        let mut enough = self.coordinator.inner.env.clock.sleep(BACKGROUND_REPAIR_TIMEOUT);
         loop {
             let event = tokio::select! {
                 biased;
@@ -265,7 +262,7 @@ impl ReadAttempt {
                 () = &mut enough => None,
             };
             let Some(event) = event else { return };
-            let now = self.now();
+            let now = self.coordinator.now();
             let actions = self.handle_event(now, event);
             self.perform(now, actions);
         }
@@ -315,7 +312,10 @@ impl ReadAttempt {
                 GetAction::Repair { to, .. } if self.fallback_replies.iter().any(|(store, ..)| *store == to) => {}
                 GetAction::Repair { to, object, awaited } => {
                     self.coordinator.inner.metrics.quorum.read_repairs.inc();
-                    let repaired = self.repair(to, &object, awaited);
+                    let record = encode_object(&object);
+                    let is_local = to == self.coordinator.inner.me;
+                    let repaired =
+                        if is_local { self.repair_local(record) } else { self.repair_peer(to, record, awaited) };
                     self.pending.push(repaired);
                 }
                 GetAction::Answer(found) => {
@@ -324,34 +324,25 @@ impl ReadAttempt {
                     if found.divergent {
                         self.coordinator.inner.metrics.quorum.divergent_reads.inc();
                     }
-                    let explain = self.explain(now);
-                    let digest = found.object.as_ref().and_then(|object| self.core.digest_of(object));
-                    let epoch = self.epochs.epoch;
-                    let generation = self.located.generation;
-                    let found = CoordinatedRead {
+
+                    self.answer = Some(Ok(CoordinatedRead {
+                        explain: self.explain(now),
+                        digest: found.object.as_ref().and_then(|object| self.core.digest_of(object)),
                         object: found.object,
-                        digest,
-                        epoch,
-                        generation,
+                        epoch: self.epochs.epoch,
+                        generation: self.located.generation,
                         counted: found.counted,
-                        explain,
-                    };
-                    self.set_result(Ok(found));
+                    }));
                 }
                 GetAction::Fail { why, counted } => {
                     if why == GetFailure::SessionUnmet {
                         self.record_floor_metric(false);
                     }
-                    let mut error = self.error(why, counted);
-                    error.explain = self.explain(now).map(Box::new);
-                    self.set_result(Err(error));
+                    self.answer =
+                        Some(Err(Error { explain: self.explain(now).map(Box::new), ..self.error(why, counted) }));
                 }
             }
         }
-    }
-
-    fn set_result(&mut self, result: Result<CoordinatedRead, Error>) {
-        self.answer = Some(result);
     }
 
     fn record_floor_metric(&self, answered: bool) {
@@ -368,57 +359,49 @@ impl ReadAttempt {
     }
 
     fn explain(&self, now: Mono) -> Option<Explain> {
-        let recorder = self.core.recorder().filter(|_| self.explain_from.is_some_and(|from| from <= now))?;
-        Some(recorder.explain(|store| self.located.describe(store)))
+        self.located.explain(self.core.recorder(), self.explain_from, || now)
     }
 
-    fn repair(&self, to: StoreId, object: &Arc<Object>, awaited: bool) -> BoxFuture<'static, Event> {
-        let inner = &self.coordinator.inner;
-        let record = encode_object(object);
-        if to == inner.me {
-            let coordinator = self.coordinator.clone();
-            let located = Arc::clone(&self.located);
-            let counts = self.hold.layouts_of(to);
-            let epoch = self.epochs.epoch;
-            return Box::pin(async move {
-                let Inner { layout_manager, replica, .. } = &*coordinator.inner;
-                // Register as in flight before reading the layouts; see `InFlightOps`.
-                let _guard = layout_manager.in_flight().take();
-                let (Some(layouts), Some(snapshot)) =
-                    (coordinator.validate_local_write(&located), layout_manager.snapshot())
-                else {
-                    return Event::Repaired(to, false);
-                };
-                let counted = counts.iter().all(|layout| layouts.contains(layout));
-                let settings = snapshot.newest().settings(&located.id.bucket);
-                if settings.generation != located.generation {
-                    // Reads do not delay layout changes, so the bucket was emptied after the read. There is nothing to
-                    // repair, and the already deleted data would look like a local rollback.
-                    return Event::Repaired(to, counted);
-                }
-                let request = MergeRequest {
-                    place: located.place.clone(),
-                    record,
-                    rules: located.rules,
-                    class: snapshot.newest().class_of(settings),
-                    flush: false,
-                    cause: MergeCause::Repair,
-                    epoch,
-                };
-                match replica.merge(request).await {
-                    Err(ReplicaError::TooOld(_)) => Event::Sealed(to),
-                    merged => Event::Repaired(to, merged.is_ok() && counted),
-                }
-            });
-        }
-        let epoch = self.epochs.epoch.0;
-        let write = Write { target: self.located.target(), record, epoch, flush: false, repair: true };
-        let budget = if awaited { time_left(self.deadline, self.now()) } else { BACKGROUND_REPAIR_TIMEOUT };
-        let version = self.located.version();
-        let older = self.located.older_versions();
-        let call =
-            inner.peers.traced(self.located.trace).call_in(to, RequestBody::Write(write), version, older, budget);
+    fn repair_local(&self, record: Bytes) -> BoxFuture<'static, Event> {
         let coordinator = self.coordinator.clone();
+        let located = Arc::clone(&self.located);
+        let me = coordinator.inner.me;
+        let counts = self.hold.layouts_of(me);
+        let epoch = self.epochs.epoch;
+
+        Box::pin(async move {
+            let Inner { layout_manager, replica, .. } = &*coordinator.inner;
+            // Register as in flight before reading the layouts; see `InFlightOps`.
+            let _guard = layout_manager.in_flight().take();
+            let (Some(layouts), Some(snapshot)) =
+                (coordinator.validate_local_write(&located), layout_manager.snapshot())
+            else {
+                return Event::Repaired(me, false);
+            };
+
+            let counted = counts.iter().all(|layout| layouts.contains(layout));
+            let settings = snapshot.newest().settings(&located.id.bucket);
+            if settings.generation != located.generation {
+                // Reads do not delay layout changes, so the bucket was emptied after the read. There is nothing to
+                // repair, and the already deleted data would look like a local rollback.
+                return Event::Repaired(me, counted);
+            }
+
+            let class = snapshot.newest().class_of(settings);
+            match replica.merge(MergeRequest { class, ..located.repair_request(record, epoch) }).await {
+                Err(ReplicaError::TooOld(_)) => Event::Sealed(me),
+                merged => Event::Repaired(me, merged.is_ok() && counted),
+            }
+        })
+    }
+
+    fn repair_peer(&self, to: StoreId, record: Bytes, awaited: bool) -> BoxFuture<'static, Event> {
+        let coordinator = self.coordinator.clone();
+        let write =
+            Write { target: self.located.target(), record, epoch: self.epochs.epoch.0, flush: false, repair: true };
+        let budget = if awaited { coordinator.time_left(self.deadline) } else { BACKGROUND_REPAIR_TIMEOUT };
+        let call = coordinator.call_replica(&self.located, to, RequestBody::Write(write), budget);
+
         let counts = self.hold.layouts_of(to);
         Box::pin(async move {
             let ok = match call.await.map(|reply| reply.into_body()) {
@@ -445,7 +428,7 @@ impl ReadAttempt {
     }
 
     fn error(&self, reason: GetFailure, counted: Counted) -> Error {
-        let Counted { answered, needed, n, layout, .. } = counted;
+        let Counted { answered, needed, n, .. } = counted;
         let (code, detail) = match reason {
             GetFailure::TooFewVotes => (
                 ErrorCode::ReplicasFailed,
@@ -473,11 +456,8 @@ impl ReadAttempt {
                 ),
             ),
         };
-        let mut error = Error::new(code, Outcome::Unknown, detail);
-        error.required = Some(needed);
-        error.answered = Some(answered);
-        error.n = Some(n);
-        error.layout = Some(layout);
+
+        let mut error = quorum_error(code, detail, counted);
         self.located.report_replicas(&mut error, self.core.states());
         if code == ErrorCode::ReplicasFailed { self.coordinator.with_retry_after(error) } else { error }
     }

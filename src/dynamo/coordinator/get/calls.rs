@@ -120,7 +120,10 @@ pub(super) fn ask_peer(
     Box::pin(async move {
         let call = coordinator.inner.peers.traced(trace).call(to, RequestBody::Read(read), version, budget);
         let reply = call.await;
-        hedge.into_iter().for_each(|hedge| hedge.end(coordinator.inner.env.clock.now()));
+        if let Some(hedge) = hedge {
+            hedge.end(coordinator.now());
+        }
+
         let body = match reply {
             Ok(reply) => reply.into_body(),
             Err(error) => return Event::Replied(to, ReplicaReply::NoVote(classify_call_error(&error)), NO_EPOCHS),
@@ -130,11 +133,9 @@ pub(super) fn ask_peer(
             Some(ReplyBody::Copy(copy)) => GcEpochs { epoch: Epoch(copy.epoch), sealed: Epoch(copy.sealed) },
             _ => NO_EPOCHS,
         };
-        let is_outdated = matches!(&body, Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why()));
-        let reply = reply_of_body(body);
-        if is_outdated {
+        if matches!(&body, Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why())) {
             coordinator.sync_layouts_with(to).await;
         }
-        Event::Replied(to, reply, epochs)
+        Event::Replied(to, reply_of_body(body), epochs)
     })
 }

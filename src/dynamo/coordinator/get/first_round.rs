@@ -51,7 +51,7 @@ impl FirstRound {
         Self {
             ranking,
             open_quorum,
-            started: coordinator.inner.env.clock.now(),
+            started: coordinator.now(),
             local: LocalCopy::Unread,
             asked: Vec::new(),
             pending: Pending::new(),

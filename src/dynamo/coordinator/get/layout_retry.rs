@@ -26,14 +26,14 @@ impl LayoutRetry {
 
     /// Waits briefly and returns `true` if such a refusal may have caused `error`.
     pub(super) async fn wait(&mut self, coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
-        let clock = &coordinator.inner.env.clock;
+        let deadline = coordinator.inner.env.deadline(deadline);
         let next = Self { retries: self.retries + 1, ..Self::new(coordinator) };
         let was_refused = error.code == ErrorCode::ReplicasFailed && next.mismatches != self.mismatches;
-        if !was_refused || next.retries > MAX_RETRIES || clock.now() + 2 * RETRY_DELAY >= deadline {
+        if !was_refused || next.retries > MAX_RETRIES || deadline.left() <= 2 * RETRY_DELAY {
             return false;
         }
+
         *self = next;
-        clock.sleep(RETRY_DELAY).await;
-        true
+        deadline.pause(RETRY_DELAY).await
     }
 }

@@ -9,7 +9,7 @@ use super::serve::{ScanOptions, scan_local_keys};
 use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
-use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::{ExtensionError, SILENT_AFTER, Silence};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
@@ -113,7 +113,7 @@ impl ListCall {
 
     pub(super) async fn send(self, store: StoreId, list: List, deadline: Mono) -> ListReply {
         let inner = &self.coordinator.inner;
-        let budget = self.limit.budget(time_left(deadline, inner.env.clock.now()));
+        let budget = self.limit.budget(self.coordinator.time_left(deadline));
         let wants_objects = list.records;
 
         let listed = if store == inner.me {
@@ -178,16 +178,13 @@ impl ListCall {
         let counted = [self.snapshot.read_version()];
         let named = RequestLayouts { sender: inner.me, newest: current.newest().version(), counted: &counted };
         let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.scan, budget).await;
-        listed.map_err(|refused| match refused.into_body() {
-            Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
-            _ => NoVote::Failed,
-        })
+        listed.map_err(|refused| classify_refusal(refused.why()))
     }
 
     /// Decodes a key from a replica's reply. Returns `None` if it is malformed.
     fn decode(&self, reply: ListedKey, wants_object: bool) -> Option<(Bytes, FoundKey)> {
         let ListedKey { key, digest, siblings, expired, record } = reply;
-        let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
+        let bytes = if self.values { record.as_ref().map_or(0, Bytes::len) } else { 0 };
         let object = record.map(decode_object).transpose().ok()?;
 
         // In a query, only a key's first row has its record.

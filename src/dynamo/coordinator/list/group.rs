@@ -14,8 +14,9 @@ use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
+use crate::dynamo::coordinator::replies::votes_needed;
 use crate::dynamo::coordinator::restart_retry::RestartRetry;
-use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::SILENT_AFTER;
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
@@ -79,7 +80,7 @@ impl<'a> GroupRead<'a> {
         plan: &'a ListPlan,
         range: &'a ListRange,
     ) -> Result<Option<GroupPage>, Error> {
-        let began = coordinator.inner.env.clock.now();
+        let began = coordinator.now();
         let deadline = began + plan.timeout;
         let mut restart_retry = RestartRetry::new(began, deadline);
         let mut limit = CallLimit::Failover;
@@ -93,7 +94,7 @@ impl<'a> GroupRead<'a> {
             };
 
             let was_slow = error.code == ErrorCode::ReadTimeout || read.has_timeouts();
-            if was_slow && limit.extend(time_left(deadline, coordinator.inner.env.clock.now())) {
+            if was_slow && limit.extend(coordinator.time_left(deadline)) {
                 continue;
             }
             if !coordinator.can_retry_in_new_layout(&read.located.snapshot, deadline)
@@ -112,11 +113,13 @@ impl<'a> GroupRead<'a> {
         deadline: Mono,
         limit: CallLimit,
     ) -> Result<Option<Self>, Error> {
+        if plan.bucket.parent().is_some() {
+            return Ok(None);
+        }
+
         let newest = coordinator.inner.layout_manager.newest();
         let delimiter = newest.and_then(|layout| layout.settings(&plan.bucket).delimiter());
-        let group = delimiter
-            .filter(|_| plan.bucket.parent().is_none())
-            .and_then(|delimiter| range.common_group(&plan.prefix, delimiter.byte()));
+        let group = delimiter.and_then(|delimiter| range.common_group(&plan.prefix, delimiter.byte()));
         let Some(key) = group.and_then(|group| Key::new(group.to_vec()).ok()) else { return Ok(None) };
 
         let located = coordinator.locate(&ObjectId::new(plan.bucket.clone(), key))?;
@@ -183,8 +186,11 @@ impl<'a> GroupRead<'a> {
                 }
             }
 
-            let has_time = time_left(deadline, coordinator.inner.env.clock.now()) > plan.timeout / 2;
-            let Some(after) = page.upto.clone().filter(|_| scanned < MAX_SCANNED && has_time) else { return Ok(page) };
+            let has_time = coordinator.time_left(deadline) > plan.timeout / 2;
+            if scanned >= MAX_SCANNED || !has_time {
+                return Ok(page);
+            }
+            let Some(after) = page.upto.clone() else { return Ok(page) };
 
             // Later rounds can be large, so they count against the limit on concurrent pages.
             slot = slot.or_else(|| coordinator.begin_page().ok());
@@ -269,7 +275,7 @@ impl<'a> GroupRead<'a> {
                 return Ok(replies);
             }
             if pending.is_empty() {
-                let is_late = time_left(self.deadline, clock.now()).is_zero();
+                let is_late = self.coordinator.time_left(self.deadline).is_zero();
                 let code = if is_late { ErrorCode::ReadTimeout } else { ErrorCode::ReplicasFailed };
                 return Err(self.failure(code, answered.len() + digests.len()));
             }
@@ -280,7 +286,11 @@ impl<'a> GroupRead<'a> {
                 () = async { hedge.as_mut().expect("the branch is enabled").await }, if hedge.is_some() => None,
             };
             let Some((store, reply)) = reply else {
-                hedge = (!unasked.is_empty()).then(|| clock.sleep(SILENT_AFTER.max(clock.now().since(began))));
+                hedge = if unasked.is_empty() {
+                    None
+                } else {
+                    Some(clock.sleep(SILENT_AFTER.max(clock.now().since(began))))
+                };
                 let unanswered =
                     awaited.iter().copied().filter(|store| digests.iter().all(|(other, _)| other != store));
                 if hedge.is_some()
@@ -333,7 +343,7 @@ impl<'a> GroupRead<'a> {
 
     /// Returns the time after which another replica is asked too, and credits the hedge budget.
     fn hedge_delay(&self, nearest: &[StoreId]) -> Option<Duration> {
-        let asked: usize = self.requirement.groups().iter().map(|group| group.need).sum();
+        let asked = votes_needed(&self.requirement);
         hedge_delay(self.coordinator, self.plan, &nearest[..asked.min(nearest.len())])
     }
 
@@ -368,7 +378,7 @@ impl<'a> GroupRead<'a> {
     }
 
     fn failure(&self, code: ErrorCode, answered: usize) -> Error {
-        let required: usize = self.requirement.groups().iter().map(|group| group.need).sum();
+        let required = votes_needed(&self.requirement);
         let detail = format!(
             "only {answered} of {required} required replicas answered for the range; retry with the same cursor"
         );

@@ -34,8 +34,9 @@ pub(crate) use self::group::{GroupPage, GroupRead};
 pub(crate) use self::query::IndexRead;
 pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
+use super::replies::{level_error, votes_needed};
 use super::route::Routes;
-use super::state::{Coordinator, Inner, time_left};
+use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
 use crate::platform::env::bugs;
@@ -170,20 +171,18 @@ struct ListRules {
 impl ListRules {
     fn new(coordinator: &Coordinator, snapshot: &LayoutSnapshot, plan: &ListPlan, range: &ListRange) -> Self {
         let layout = snapshot.newest();
+        let kind = layout.settings(&plan.bucket).kind();
         Self {
             bucket: plan.bucket.clone(),
             layout: layout.clone(),
             range: range.clone(),
-            merge: layout.settings(&plan.bucket).kind().merge_rules(coordinator.inner.idempotency_window),
+            merge: kind.merge_rules(coordinator.inner.idempotency_window),
             now: plan.now,
             values: plan.values,
             is_majority: matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1,
             mode: ListMode::Usual,
             replies: 1,
-            can_cancel: !matches!(
-                layout.settings(&plan.bucket).kind(),
-                BucketKind::Linearizable | BucketKind::LastWriteWins
-            ),
+            can_cancel: !matches!(kind, BucketKind::Linearizable | BucketKind::LastWriteWins),
         }
     }
 }
@@ -309,7 +308,7 @@ impl Coordinator {
     ) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
-        let deadline = self.inner.env.clock.now() + plan.timeout;
+        let deadline = self.now() + plan.timeout;
 
         let mut again = 0;
         let mut limit = CallLimit::Failover;
@@ -318,17 +317,16 @@ impl Coordinator {
             let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
             let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline, limit).await?;
 
-            let left = time_left(deadline, self.inner.env.clock.now());
+            let left = self.time_left(deadline);
             if timed_out_replicas(&page).next().is_some() && limit.extend(left) {
                 continue;
             }
             self.check_timeouts(&mut page, left)?;
 
             if !across.is_empty() {
-                let clock = &self.inner.env.clock;
                 again += 1;
-                if again < MAX_ATTEMPTS && !time_left(deadline, clock.now()).is_zero() {
-                    clock.sleep(GC_RETRY_DELAY.min(time_left(deadline, clock.now()))).await;
+                if again < MAX_ATTEMPTS && !left.is_zero() {
+                    self.inner.env.clock.sleep(GC_RETRY_DELAY.min(left)).await;
                     continue;
                 }
                 mark_as_gaps(&mut page, &across, &rules());
@@ -354,10 +352,9 @@ impl Coordinator {
             return Ok(page);
         }
 
-        self.inner.metrics.quorum.overloaded.inc();
         let detail =
             format!("this node is at its limit of {MAX_CONCURRENT_PAGES} concurrent list requests; retry later");
-        Err(self.with_retry_after(Error::refused(ErrorCode::Overloaded, detail)))
+        Err(self.overloaded_error(detail))
     }
 
     /// Builds a page. Also returns the partitions whose replies span a tombstone GC seal.
@@ -370,9 +367,8 @@ impl Coordinator {
         deadline: Mono,
         limit: CallLimit,
     ) -> Result<(ListPage<FoundKey>, BTreeSet<PartitionId>), Error> {
-        let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         if plan.r == Level::Any {
-            return Err(to_error(LevelError::AnyReads));
+            return Err(level_error(LevelError::AnyReads));
         }
 
         let layout = snapshot.newest();
@@ -380,9 +376,9 @@ impl Coordinator {
         let settings = layout.settings(&plan.bucket);
         let requirements: Result<Vec<_>, LevelError> =
             grid.partitions().map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r)).collect();
-        let requirements = requirements.map_err(to_error)?;
-        let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
-        rules.replies = requirements.iter().map(|requirement| votes(requirement.groups())).max().unwrap_or(1);
+        let requirements = requirements.map_err(level_error)?;
+
+        rules.replies = requirements.iter().map(votes_needed).max().unwrap_or(1);
 
         let joins = rules.replies > 1 && rules.mode != ListMode::OnlyKeys;
         // A linearizable key's ETag is in its record.
@@ -400,9 +396,8 @@ impl Coordinator {
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
 
         let mut pending: Pending<(usize, ListReply)> = Pending::new();
-        let mut under: PartitionEpochs = PartitionEpochs::default();
-        let clock = Arc::clone(&self.inner.env.clock);
-        let mut late = clock.sleep(time_left(deadline, clock.now()));
+        let mut under = PartitionEpochs::default();
+        let mut late = self.inner.env.clock.sleep(self.time_left(deadline));
         loop {
             let up = self.inner.peers.up();
             let is_up = |store| store == self.inner.me || up.is_up(store);

@@ -16,8 +16,9 @@ use super::calls::{CallLimit, ListCall, hedge_delay, may_hedge};
 use super::{FoundKey, GroupPage, ListPlan, ListRules, PageSlot, is_chosen};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::pending::Pending;
+use crate::dynamo::coordinator::replies::level_error;
 use crate::dynamo::coordinator::route::Routes;
-use crate::dynamo::coordinator::state::{Coordinator, InFlightSlot, time_left};
+use crate::dynamo::coordinator::state::{Coordinator, InFlightSlot};
 use crate::kv::index::PageQuery;
 use crate::kv::{Error, ErrorCode, FEW_KEYS, Outcome, ReplicaReport, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
@@ -67,7 +68,7 @@ impl<'a> IndexRead<'a> {
         query: &'a PageQuery<'a>,
     ) -> Result<Self, Error> {
         Ok(Self {
-            began: coordinator.inner.env.clock.now(),
+            began: coordinator.now(),
             limit: CallLimit::Failover,
             failures: Vec::new(),
             _admitted: coordinator.admit()?,
@@ -111,17 +112,20 @@ impl<'a> IndexRead<'a> {
             let (snapshot, routes) = coordinator.member_routes()?;
             if snapshot.newest().index(&plan.bucket, &query.index.name).is_none_or(|index| index.id != query.index.id) {
                 let detail = "this node has just learned that the index was dropped or its bucket purged; start again";
-                return Err(coordinator.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
+                return Err(coordinator.refuse_for_now(ErrorCode::ReplicasFailed, detail));
             }
 
             let partitions = self.partitions(snapshot.newest());
-            let shared = Some(&routes.assignments).filter(|_| partitions.len() > 1);
-            let recent =
-                shared.filter(|_| self.failures.is_empty()).and_then(|shared| shared.get(plan, env.clock.now()));
+            let is_shared = partitions.len() > 1;
+            let recent = if is_shared && self.failures.is_empty() {
+                routes.assignments.get(plan, env.clock.now())
+            } else {
+                None
+            };
             let assignment = match recent.clone() {
                 Some(recent) => recent,
                 None => Assignment::new(coordinator, &routes, plan, partitions.clone(), &self.failures)
-                    .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?
+                    .map_err(level_error)?
                     .into(),
             };
 
@@ -143,9 +147,8 @@ impl<'a> IndexRead<'a> {
                 self.ask(&snapshot, &routes, assignment, request).await
             {
                 let page = self.settle(&snapshot, &assignment, replies);
-                if let Some(shared) = shared.filter(|_| recent.is_none_or(|recent| !Arc::ptr_eq(&recent, &assignment)))
-                {
-                    shared.insert(plan, env.clock.now(), assignment);
+                if is_shared && recent.is_none_or(|recent| !Arc::ptr_eq(&recent, &assignment)) {
+                    routes.assignments.insert(plan, env.clock.now(), assignment);
                 }
                 let is_limited_by_rows = page.upto.as_ref().is_some_and(|upto| full_at.contains(upto));
                 return Ok(Candidates { page, is_limited_by_rows });
@@ -166,7 +169,7 @@ impl<'a> IndexRead<'a> {
     }
 
     fn time_left(&self) -> Duration {
-        time_left(self.deadline(), self.coordinator.inner.env.clock.now())
+        self.coordinator.time_left(self.deadline())
     }
 
     /// Returns the partition of the prefix's group, or else all of them.
@@ -225,7 +228,9 @@ impl<'a> IndexRead<'a> {
             attempt.awaited.retain(|other| *other != store);
             match result {
                 Ok((reply, _)) if reply.unable.is_empty() => {
-                    attempt.full_at.extend(reply.whole.clone().filter(|_| reply.keys.len() >= max_rows));
+                    if reply.keys.len() >= max_rows {
+                        attempt.full_at.extend(reply.whole.clone());
+                    }
                     attempt.replies.push(reply);
                 }
                 Ok((reply, _)) => {
@@ -249,10 +254,12 @@ impl<'a> IndexRead<'a> {
         // If a concurrent query has already succeeded without them, this one follows it at no cost.
         let recent = routes.assignments.get(plan, inner.env.clock.now());
         let is_proven = recent.is_some_and(|recent| recent.stores().all(|store| silent().all(|other| other != store)));
-        (assignment.gaps.is_empty() && (is_proven || may_hedge(coordinator, silent(), began))).then(|| {
-            inner.metrics.quorum.hedges.inc();
-            assignment.into()
-        })
+        if !assignment.gaps.is_empty() || !(is_proven || may_hedge(coordinator, silent(), began)) {
+            return None;
+        }
+
+        inner.metrics.quorum.hedges.inc();
+        Some(assignment.into())
     }
 
     fn settle(
@@ -329,7 +336,7 @@ impl<'a> IndexRead<'a> {
         let report =
             |(store, state): (_, &str)| ReplicaReport { node: snapshot.chain.name(store), state: state.to_owned() };
 
-        let mut error = self.coordinator.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail));
+        let mut error = self.coordinator.refuse_for_now(ErrorCode::QuorumUnavailable, detail);
         error.replicas = states.into_iter().map(report).collect();
         error.layout = Some(snapshot.read_version());
         error

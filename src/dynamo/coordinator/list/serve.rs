@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS, page_digest};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::state::Coordinator;
+use crate::dynamo::coordinator::validation::{check_generation, malformed_refusal, refusal_reply};
 use crate::dynamo::peers::Caller;
-use crate::dynamo::replica::{Listing, LocalIndexes, LocalListQuery, RangeQuery, ReplicaError};
+use crate::dynamo::replica::{Listing, LocalIndexes, LocalListEntry, LocalListQuery, RangeQuery, ReplicaError};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
@@ -42,7 +43,7 @@ impl Coordinator {
         self.inner.metrics.lists.served.inc();
         match scan_local_keys(self, snapshot, named, request, scan, budget).await {
             Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
-            Err(refused) => refused,
+            Err(refused) => refusal_reply(refused),
         }
     }
 }
@@ -51,7 +52,7 @@ async fn serve_range(coordinator: Coordinator, caller: Caller, request: ListInRa
     coordinator.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
     let snapshot = match coordinator.check_sender(&caller.hello) {
         Ok(snapshot) => snapshot,
-        Err(refused) => return Reply::new(ReplyBody::Refused(refused)),
+        Err(refused) => return refusal_reply(refused),
     };
     let counted = [request.read_layout];
     let named = RequestLayouts { sender: caller.hello.store, newest: caller.newest_layout, counted: &counted };
@@ -67,25 +68,23 @@ pub(super) async fn scan_local_keys(
     request: &List,
     scan: &ScanOptions,
     budget: Duration,
-) -> Result<ListKeysReply, Reply> {
+) -> Result<ListKeysReply, RefusalReply> {
     let ScanOptions { ref range, savings, index } = *scan;
-    let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
-    let outdated = |rejection| coordinator.layout_refusal_reply(rejection);
-    let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
+
+    let outdated = |rejection| coordinator.layout_refusal(rejection);
+    let bucket = Bucket::or_hidden(&request.bucket).map_err(malformed_refusal)?;
     let layout = snapshot.newest();
     let grid = layout.grid();
     let settings = layout.settings(&bucket);
     let generation = settings.generation;
-    if request.generation != generation {
-        let detail = format!("bucket generation mismatch: this node has generation {generation}");
-        return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
-    }
+    check_generation(request.generation, generation)?;
+
     let mut partitions = Vec::with_capacity(request.partitions.len());
     let mut unlisted = Vec::new();
     let me = snapshot.agreed_layout(named).and_then(|layout| layout.member_by_store(snapshot.me));
     for &partition in &request.partitions {
         if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
-            return Err(malformed(format!(
+            return Err(malformed_refusal(format!(
                 "partitions must be below {} and in ascending order, got {partition}",
                 grid.q()
             )));
@@ -100,6 +99,7 @@ pub(super) async fn scan_local_keys(
             Err(rejection) => unlisted.push(leave_out(partition, rejection).map_err(outdated)?),
         }
     }
+
     let kind = Some(settings.kind());
     let query = LocalListQuery {
         bucket,
@@ -113,19 +113,22 @@ pub(super) async fn scan_local_keys(
         dead: request.dead,
     };
     let wanted = RangeQuery { query, range: range.clone(), savings, kind };
+
     // Leave time for the reply to reach the coordinator.
-    let deadline = coordinator.inner.env.clock.now() + budget / 4 * 3;
+    let deadline = coordinator.now() + budget / 4 * 3;
     let replica = &coordinator.inner.replica;
     let mut read: Vec<WirePartitionEpochs> = Vec::new();
     if wanted.dead {
         let under = |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
         read.extend(partitions.iter().map(under));
     }
+
     let listing = match index {
         None => replica.list_range(&partitions, &wanted, deadline).await,
         Some(index) => Box::pin(LocalIndexes(replica).list(index, &partitions, &wanted, deadline)).await,
     };
-    let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
+    let listing = listing.map_err(|error| RefusalReply::new(error.refusal(), error.to_string()))?;
+
     // Check ownership again: data removed during the scan would be missing from the listing.
     let current = coordinator.inner.layout_manager.snapshot();
     let changed = current.as_deref().filter(|current| !std::ptr::eq(*current, snapshot));
@@ -136,6 +139,7 @@ pub(super) async fn scan_local_keys(
             unlisted.push(UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() });
         }
     }
+
     read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
     let mut listed = listed_message(listing, unlisted, savings);
     read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
@@ -161,7 +165,7 @@ fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>, savings:
         why: error.refusal().into(),
     };
     unable.extend(faults.into_iter().map(to_wire));
-    let key = |(key, listed): (Bytes, crate::dynamo::replica::LocalListEntry)| ListedKey {
+    let key = |(key, listed): (Bytes, LocalListEntry)| ListedKey {
         key,
         digest: Bytes::copy_from_slice(&listed.digest.0),
         siblings: listed.siblings,

@@ -131,7 +131,7 @@ impl Coordinator {
         fetched.map_err(|cause| {
             let subject = if restarts_key || uses_expiry { "a later expiry" } else { "an earlier attempt" };
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
-            self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
+            self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
     }
 

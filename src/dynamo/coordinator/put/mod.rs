@@ -24,7 +24,7 @@ use super::clock_retry;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumWrite};
 use super::record_memory::RecordPermit;
-use super::replies::not_applied_error;
+use super::replies::{level_error, not_applied_error};
 use super::state::{Coordinator, IdempotencyClaim};
 use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::{Fenced, HiddenWrite, LayoutSnapshot, WriteFences};
@@ -172,13 +172,11 @@ impl Coordinator {
             || located.kind().data_type() != Command::data_type_of(&write.payload)
         {
             let detail = format!("the mode of bucket {} changed during the request; retry", located.id.bucket);
-            return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+            return Err(self.refuse_for_now(ErrorCode::NotServing, detail));
         }
 
         let requirement = self.write_requirement(located, write.w)?;
-        requirement
-            .check_durable(write.durable as usize)
-            .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
+        requirement.check_durable(write.durable as usize).map_err(level_error)?;
 
         let Err(short) = requirement.feasible(|store| self.accepts_write(store, write.adds_value())) else {
             return Ok(());

@@ -176,7 +176,7 @@ impl WriteTask {
             .filter(|store| !self.coordinator.accepts_write(*store, self.write.adds_value()))
             .collect();
 
-        for action in replication.core.assign_fallbacks(self.coordinator.inner.env.clock.now(), &down) {
+        for action in replication.core.assign_fallbacks(self.coordinator.now(), &down) {
             self.send_hint(action, &replication.core, &mut replication.pending, &replication.coordinated);
         }
     }
@@ -230,7 +230,7 @@ impl WriteTask {
                 PutAction::Hint { .. } => self.send_hint(action, core, pending, coordinated),
                 PutAction::Answer(_) | PutAction::Fail { .. } => {
                     let wait = timers.late.insert(LateAckWait::begin(&self.coordinator));
-                    timers.deadline = self.coordinator.inner.env.clock.now() + wait.timeout;
+                    timers.deadline = self.coordinator.now() + wait.timeout;
                     self.finish(action, core, coordinated);
                 }
             }
@@ -298,7 +298,7 @@ impl WriteTask {
         pending: &mut Pending<Event>,
         coordinated: &VersionedWrite,
     ) -> Vec<PutAction> {
-        let now = self.coordinator.inner.env.clock.now();
+        let now = self.coordinator.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
                 if self.may_need_second_round(coordinated, has_unseen) {

@@ -19,7 +19,6 @@ use super::task::WriteTask;
 use super::witnesses::Witnesses;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
-use crate::dynamo::coordinator::predecessors::PredecessorQuery;
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::VersionedWrite;
@@ -130,7 +129,7 @@ impl Unseen {
     }
 
     fn witnesses<'a>(&'a self, located: &'a ObjectRoute) -> Witnesses<'a> {
-        Witnesses { coordinator: &self.coordinator, located, write: &self.write, dot: self.first.dot }
+        Witnesses { coordinator: &self.coordinator, located, write: &self.write, first: &self.first }
     }
 
     /// Returns whether another attempt may succeed, and records the owner that it should do without.
@@ -246,21 +245,19 @@ impl Unseen {
     /// A replay fails if there are any. The replica may have received the first attempt after that had succeeded, and so
     /// after a later write.
     async fn predecessors_among(&self, located: &ObjectRoute, siblings: Vec<Dot>) -> Result<VersionVector, Failure> {
-        let Self { coordinator, write, first, .. } = self;
-        let query =
-            PredecessorQuery { coordinator, located, write: first, began: write.began, deadline: write.deadline() };
+        let witnesses = self.witnesses(located);
         // The siblings that a replay finds may be old, so it does not wait for them to be replaced.
-        let outcome = if first.replayed { Outcome::Unknown } else { Outcome::NotApplied };
+        let outcome = if self.first.replayed { Outcome::Unknown } else { Outcome::NotApplied };
         let conflict = || Error::new(ErrorCode::WriteTimeout, outcome, "another request has also written the key");
 
         let mut context = VersionVector::new();
         for &owner in &self.differing {
-            let known = self.witnesses(located).ask(owner, query.send(owner)).await;
+            let known = witnesses.ask(owner, witnesses.predecessors_at(owner)).await;
             context.join(&known.ok_or_else(|| Failure { error: conflict(), owner: Some(owner) })?);
         }
 
         let predecessors: VersionVector = siblings.into_iter().filter(|sibling| context.covers(*sibling)).collect();
-        if first.replayed && !predecessors.is_empty() { Err(conflict().into()) } else { Ok(predecessors) }
+        if self.first.replayed && !predecessors.is_empty() { Err(conflict().into()) } else { Ok(predecessors) }
     }
 
     /// Sends the local copy to each differing owner that still has a sibling which another write has replaced. That

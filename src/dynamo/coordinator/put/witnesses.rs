@@ -3,15 +3,20 @@
 //! Any quorum of owners has every earlier write. So if one that has acknowledged the first round cannot be asked, the
 //! coordinator sends its copy to the others, and compares the copies of the first quorum that stores it.
 
+use std::time::Duration;
+
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
+use crate::dynamo::coordinator::predecessors;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Silence;
+use crate::dynamo::replica::VersionedWrite;
+use crate::platform::transport::messages::predecessors::QueryPredecessors;
 use crate::platform::transport::messages::{ReplyBody, RequestBody, Write};
-use crate::protocol::causality::Dot;
+use crate::protocol::causality::{TimestampLease, VersionVector, decode_vector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::StoreId;
 
@@ -22,7 +27,7 @@ pub(super) struct Witnesses<'a> {
     pub(super) located: &'a ObjectRoute,
     pub(super) write: &'a QuorumWrite,
     /// The version of the first round.
-    pub(super) dot: Dot,
+    pub(super) first: &'a VersionedWrite,
 }
 
 impl Witnesses<'_> {
@@ -59,13 +64,44 @@ impl Witnesses<'_> {
 
     /// Sends the local copy, which has the write or a successor, to another owner. Returns `None` unless that stores it.
     pub(super) async fn send_local_copy(self, owner: StoreId) -> Option<()> {
-        let Self { coordinator, located, write, dot } = self;
-        let (record, Epoch(epoch)) = coordinator.reread_for_resend(&located.place, dot).await?;
+        let Self { coordinator, located, write, first } = self;
+        let (record, Epoch(epoch)) = coordinator.reread_for_resend(&located.place, first.dot).await?;
         let copy = Write { target: located.target(), record, epoch, flush: write.durable > 0, repair: true };
 
         let call =
             coordinator.call_replica(located, owner, RequestBody::Write(copy), coordinator.time_left(write.deadline()));
         matches!(call.await.ok()?.into_body(), Some(ReplyBody::Written(_))).then_some(())
+    }
+
+    /// Returns a context that covers the siblings which `owner` had before the write, and no successor of the write.
+    /// Returns `None` if the owner does not answer, or has restarted or evicted the entry since the write began.
+    pub(super) async fn predecessors_at(self, owner: StoreId) -> Option<VersionVector> {
+        let Self { coordinator, located, write, first } = self;
+        let storage_key = located.place.stored.clone();
+        let query = QueryPredecessors { storage_key, actor: first.dot.actor.0, stamp: first.dot.stamp.0 };
+        let reply = if owner == coordinator.inner.me {
+            predecessors::answer(coordinator, &query)
+        } else {
+            let budget = coordinator.time_left(write.deadline());
+            coordinator.inner.peers.traced(located.trace).send(owner, &query, budget).await.ok()?
+        };
+
+        match reply.context {
+            Some(context) => decode_vector(&context).ok(),
+            None => (self.max_age()? < Duration::from_micros(reply.none_within_us)).then(VersionVector::new),
+        }
+    }
+
+    /// Returns the longest time that can have passed since the write got its version, if that is known.
+    fn max_age(self) -> Option<Duration> {
+        if !self.first.replayed {
+            return Some(self.coordinator.now().since(self.write.began));
+        }
+
+        // A timestamp can be this far ahead of this node's clock.
+        let inner = &self.coordinator.inner;
+        let latest = inner.env.clock.wall() + TimestampLease::AHEAD + 2 * inner.replica.max_clock_drift();
+        latest.0.checked_sub(self.first.dot.stamp.wall().0).map(Duration::from_millis)
     }
 
     /// Returns a quorum without the `excluded` owners, whose members all have the write.
