@@ -1,20 +1,21 @@
 //! The placement of one object in the live layouts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::missing_regions;
 use super::route::Route;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::replica::Place;
+use crate::dynamo::replica::{LocalWrite, MergeCause, MergeRequest, Place};
 use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::platform::transport::messages::{StoreHintRequest, Target};
-use crate::protocol::causality::MergeRules;
+use crate::protocol::causality::{self, ExpiryChange, MergeRules};
 use crate::protocol::gc::Epoch;
-use crate::protocol::quorum::{Fallbacks, Level, RegionOwners, ReplicaDescription, Role};
+use crate::protocol::quorum::{Explain, Fallbacks, Level, Recorder, RegionOwners, ReplicaDescription, Role};
 use crate::protocol::ring::{BucketKind, Layout};
-use crate::protocol::types::{ObjectId, StoreId, TraceId};
+use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId};
 
 /// The values of [`ReplicaReport::state`] that are no evidence of a failure.
 const HEALTHY_STATES: [&str; 3] = ["ok", "up", "unsent"];
@@ -68,6 +69,17 @@ impl ObjectRoute {
         self.snapshot.chain.name(store)
     }
 
+    /// Returns an operation's explain trace, if the time `from` which its response includes that has come.
+    pub(super) fn explain(
+        &self,
+        recorder: Option<&Recorder>,
+        from: Option<Mono>,
+        now: impl FnOnce() -> Mono,
+    ) -> Option<Explain> {
+        let recorder = recorder?;
+        (from? <= now()).then(|| recorder.explain(|store| self.describe(store)))
+    }
+
     pub(crate) fn describe(&self, store: StoreId) -> ReplicaDescription {
         let zone = self.snapshot.chain.member(store).map(|member| member.zone.clone());
         let role = match () {
@@ -97,6 +109,7 @@ impl ObjectRoute {
             let failed = |owner| states.iter().any(|(store, state)| *store == owner && !HEALTHY_STATES.contains(state));
             error.detail += &missing_regions::describe(self.regions(), &self.route.home, self.kind(), failed);
         }
+
         let report =
             |(store, state): (StoreId, &str)| ReplicaReport { node: self.name(store), state: state.to_owned() };
         error.replicas = states.into_iter().map(report).collect();
@@ -116,6 +129,7 @@ impl ObjectRoute {
     pub(super) fn fallbacks(&self) -> Fallbacks {
         let chain = &self.snapshot.chain;
         let settings = chain.newest().settings(&self.id.bucket);
+
         let mut regions: Vec<(&str, Vec<StoreId>, Vec<StoreId>)> = Vec::new();
         for owners in self.route.live.iter().flat_map(|layout| &layout.regions) {
             let holders = owners.owners.iter().take(owners.n);
@@ -124,12 +138,39 @@ impl ObjectRoute {
                 None => regions.push((&owners.region, holders.copied().collect(), Vec::new())),
             }
         }
+
         for (region, store) in chain.fallback_stores(self.place.partition, settings) {
             if let Some((.., free)) = regions.iter_mut().find(|(candidate, ..)| *candidate == region) {
                 free.push(store);
             }
         }
+
         Fallbacks::new(regions.into_iter().map(|(_, owners, free)| (owners, free)))
+    }
+
+    /// Builds a write to the local replica as an owner, without limits or further checks.
+    pub(crate) fn local_write(&self, change: causality::Write, deadline: Mono, flush: bool) -> LocalWrite {
+        LocalWrite {
+            place: self.place.clone(),
+            change,
+            rules: self.rules,
+            class: self.class,
+            max_siblings: usize::MAX,
+            max_object: usize::MAX,
+            deadline,
+            flush,
+            fallback_for: None,
+            replaces: None,
+            first_attempt: None,
+            expiry: ExpiryChange::Replace,
+            behind: Duration::ZERO,
+        }
+    }
+
+    /// Builds the request that merges a record, which was read in `epoch`, into the local copy.
+    pub(super) fn repair_request(&self, record: Bytes, epoch: Epoch) -> MergeRequest {
+        let Self { rules, class, .. } = *self;
+        MergeRequest { place: self.place.clone(), record, rules, class, flush: false, cause: MergeCause::Repair, epoch }
     }
 
     /// Builds the request that asks a fallback to store a hint for `owner`.

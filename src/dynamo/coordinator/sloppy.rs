@@ -16,15 +16,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{
-    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions,
+    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
 };
-use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, reply_of_read};
-use super::state::{Coordinator, time_left};
+use super::replies::{can_retry_elsewhere, classify_call_error, may_succeed_elsewhere, reply_of_body, reply_of_read};
+use super::state::Coordinator;
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody};
 use crate::protocol::causality::encode_object;
 use crate::protocol::gc::Epoch;
@@ -41,35 +42,38 @@ impl Coordinator {
     }
 
     /// Returns the fallbacks available for a write; empty for a strict quorum.
-    pub(super) fn fallbacks_for(&self, located: &ObjectRoute, plan: &WritePlan) -> Fallbacks {
-        if !plan.sloppy {
+    pub(super) fn fallbacks_for(&self, located: &ObjectRoute, write: &QuorumWrite) -> Fallbacks {
+        if !write.sloppy {
             return Fallbacks::default();
         }
-        located.fallbacks().only(|store| self.can_be_fallback(store, plan.adds_value()))
+        located.fallbacks().only(|store| self.can_be_fallback(store, write.adds_value()))
     }
 
     /// Returns whether fallbacks can complete the quorum of a write that has too few available owners.
     pub(super) fn check_sloppy(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        write: &QuorumWrite,
         requirement: &Requirement,
     ) -> Result<bool, Error> {
-        if !plan.sloppy {
+        if !write.sloppy {
             return Ok(false);
         }
-        let accepts = |store| self.accepts_write(store, plan.adds_value());
+
+        let accepts = |store| self.accepts_write(store, write.adds_value());
         let down: Vec<StoreId> = requirement.members().iter().copied().filter(|store| !accepts(*store)).collect();
         let enough = |mut fallbacks: Fallbacks| {
             let assignments = fallbacks.take_for_all(requirement, &down);
             requirement.feasible(|store| accepts(store) || assignments.iter().any(|(owner, _)| *owner == store)).is_ok()
         };
-        if enough(self.fallbacks_for(located, plan)) {
+
+        if enough(self.fallbacks_for(located, write)) {
             return Ok(true);
         }
+
         let up = self.inner.peers.up();
         let has_room =
-            |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, plan.adds_value()) };
+            |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, write.adds_value()) };
         if enough(located.fallbacks().only(has_room)) {
             return Err(self.hints_full());
         }
@@ -79,27 +83,27 @@ impl Coordinator {
     pub(super) fn hints_full(&self) -> Error {
         let detail = "hint storage on the fallback nodes is full; bring the down owners back or raise \
          `node.hints.max_bytes`; nothing was sent";
-        self.with_retry_after(Error::refused(ErrorCode::HintsFull, detail))
+        self.refuse_for_now(ErrorCode::HintsFull, detail)
     }
 
-    /// Has a fallback coordinate a write that no owner accepted. `last` is the last owner's error.
-    pub(super) async fn write_via_fallback(
+    /// Forwards a write to an owner. If none accepts it, a fallback coordinates it: this node, or else another.
+    pub(super) async fn forward_sloppy_write(
         &self,
         located: ObjectRoute,
         write: &QuorumWrite,
-        mut last: Error,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
-        let unreached = last.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(last.code);
-        if !write.sloppy || last.outcome != Outcome::NotApplied || !unreached {
-            return Err(last);
-        }
+        let mut last = match self.forward_write(&located, write).await {
+            Err(error) if may_succeed_elsewhere(&error) => error,
+            wrote => return wrote,
+        };
+
         let fallbacks = located.fallbacks();
         if fallbacks.stores().any(|store| store == self.inner.me) {
             match self.choose_hint_target(&located, write, Some(&last)) {
                 Ok(owner) => {
                     let as_fallback = QuorumWrite { fallback_for: Some(owner), ..write.clone() };
-                    match self.coordinate_write(located.clone(), as_fallback, guard).await {
+                    match Box::pin(self.coordinate_write(located.clone(), as_fallback, guard)).await {
                         // The local hint may be damaged or predate a GC seal. Another fallback may succeed.
                         Err(error) if error.outcome == Outcome::NotApplied && can_retry_elsewhere(error.code) => {
                             last = error
@@ -113,6 +117,7 @@ impl Coordinator {
         } else {
             drop(guard);
         }
+
         let up = self.inner.peers.up();
         let accepts = |store: &StoreId| {
             *store != self.inner.me
@@ -123,6 +128,7 @@ impl Coordinator {
         let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
         let distances = self.inner.peers.distances();
         hosts.sort_by_key(|store| (up.rank(*store), distances.of(*store).tier));
+
         if write.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }
@@ -139,7 +145,7 @@ impl Coordinator {
             "{reason}; a fallback node cannot determine which values this write replaces, so send the context from \
              an earlier read; nothing was done"
         );
-        self.with_retry_after(Error::refused(code, detail))
+        self.refuse_for_now(code, detail)
     }
 
     /// Chooses the owner that this node replaces when it coordinates as a fallback, preferring one that is down. `last`
@@ -147,10 +153,10 @@ impl Coordinator {
     pub(super) fn choose_hint_target(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        write: &QuorumWrite,
         last: Option<&Error>,
     ) -> Result<StoreId, Error> {
-        if plan.is_blind_delete() {
+        if write.is_blind_delete() {
             return Err(self.context_required_error(last));
         }
         if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
@@ -159,37 +165,36 @@ impl Coordinator {
         if self.inner.replica.hints().is_full() {
             return Err(self.hints_full());
         }
-        let requirement = self.write_requirement(located, plan.w)?;
+
+        let requirement = self.write_requirement(located, write.w)?;
         let (up, mut down): (Vec<StoreId>, Vec<StoreId>) =
-            requirement.members().iter().copied().partition(|store| self.accepts_write(*store, plan.adds_value()));
+            requirement.members().iter().copied().partition(|store| self.accepts_write(*store, write.adds_value()));
         // Prefer owners that count in the most layouts, as the availability check did.
         down.sort_by_key(|store| std::cmp::Reverse(requirement.layouts_of(*store).len()));
         let owner = located.fallbacks().owner_for(self.inner.me, down.into_iter().chain(up));
         owner.ok_or_else(|| {
             let detail = "this node is not a fallback for the key";
-            self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
+            self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
     }
 
-    /// Reads the object's hints from all fallbacks that are up, waiting at most `timeout` for each.
-    pub(super) async fn read_fallback_hints(&self, located: &ObjectRoute, timeout: Duration) -> HintReplies {
+    /// Reads the object's hints from all fallbacks that are up.
+    async fn read_fallback_hints(&self, located: &ObjectRoute, deadline: Mono) -> HintReplies {
         let fallbacks: Vec<StoreId> = located.fallbacks().stores().collect();
-        self.read_hints(located, &fallbacks, timeout).await
+        self.read_hints(located, &fallbacks, deadline).await
     }
 
-    /// Reads the object's hints from those of the given nodes that are up.
-    pub(super) async fn read_hints(
-        &self,
-        located: &ObjectRoute,
-        holders: &[StoreId],
-        timeout: Duration,
-    ) -> HintReplies {
+    /// Reads the object's hints from those of the given nodes that are up, in at most half of the remaining time.
+    pub(super) async fn read_hints(&self, located: &ObjectRoute, holders: &[StoreId], deadline: Mono) -> HintReplies {
+        let timeout = self.time_left(deadline) / 2;
         let up = self.inner.peers.up();
         let me = self.inner.me;
         let fallbacks: Vec<StoreId> =
             holders.iter().copied().filter(|store| *store == me || up.is_up(*store)).collect();
+
         let requests = fallbacks.iter().map(|store| self.read_hints_from(located, *store, timeout));
         let replies = join_all(requests).await;
+
         let mut hints = HintReplies::default();
         for (store, (reply, epoch)) in fallbacks.into_iter().zip(replies) {
             hints.epoch = hints.epoch.min(epoch);
@@ -215,20 +220,22 @@ impl Coordinator {
             let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
             return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record)), None), epoch);
         }
+
         let read = Read::new(located.target(), None);
-        match self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout).await {
-            Ok(reply) => match reply.into_body() {
-                Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
-                    (ReplicaReply::NoVote(NoVote::Failed), nothing)
-                }
-                Some(ReplyBody::Copy(copy)) => {
-                    let epoch = if copy.held() == CopyStatus::Object { Epoch(copy.epoch) } else { nothing };
-                    (reply_of_body(Some(ReplyBody::Copy(copy))), epoch)
-                }
-                body => (reply_of_body(body), nothing),
-            },
-            Err(error) => (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
-        }
+        let call = self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout);
+        let body = match call.await {
+            Ok(reply) => reply.into_body(),
+            Err(error) => return (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
+        };
+
+        let epoch = match &body {
+            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
+                return (ReplicaReply::NoVote(NoVote::Failed), nothing);
+            }
+            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Object => Epoch(copy.epoch),
+            _ => nothing,
+        };
+        (reply_of_body(body), epoch)
     }
 
     /// Reads with a sloppy quorum: merges in the fallbacks' hints and counts fallbacks in place of down owners.
@@ -236,12 +243,10 @@ impl Coordinator {
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
+        read: ReadContext<'_>,
     ) -> Result<CoordinatedRead, Error> {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let hints = self.read_fallback_hints(&located, half).await;
+        let hints = self.read_fallback_hints(&located, read.deadline).await;
+
         let up = self.inner.peers.up();
         let me = self.inner.me;
         let votes = &requirements.votes;
@@ -250,23 +255,26 @@ impl Coordinator {
             votes.members().iter().copied().filter(|owner| *owner != me && !up.is_up(*owner)).collect();
         let mut free = located.fallbacks().only(|store| hints.answered.contains(&store));
         let assignments = free.take_for_all(votes, &down);
+
         let counted = votes.with_fallbacks(&assignments);
         let is_reachable = |store| store == me || up.is_up(store) || hints.answered.contains(&store);
         if let Err(short) = counted.feasible(is_reachable) {
             return Err(self.unavailable_error(&located, &short));
         }
+
         self.inner.metrics.quorum.sloppy_reads.inc();
         let fallback_count = u32::try_from(assignments.len()).unwrap_or(u32::MAX);
         let floor = requirements.floor.clone();
         let id = located.id.clone();
         let generation = located.generation;
         let requirements = ReadRequirements { votes: counted, ..requirements };
-        let mut found = self.read_from_owners(located, requirements, hints, options, began, deadline).await?;
+        let mut found = self.read_from_owners(located, requirements, hints, read).await?;
         found.counted.sloppy = fallback_count;
+
         match floor {
             Some(floor) if !covers_versions(&found, &floor.seen) => {
                 let floor = SessionFloor { generation, seen: floor.seen };
-                Box::pin(self.search_hints_for_floor(&id, &floor, options, began, deadline)).await
+                Box::pin(self.search_hints_for_floor(&id, &floor, read)).await
             }
             _ => Ok(found),
         }
@@ -275,8 +283,7 @@ impl Coordinator {
     /// Copies other fallbacks' hints before coordinating a write with an Idempotency-Key as a fallback, to detect
     /// duplicates.
     pub(super) async fn fetch_hints_for_deduplication(&self, located: &ObjectRoute, owner: StoreId, deadline: Mono) {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let hints = self.read_fallback_hints(located, half).await;
+        let hints = self.read_fallback_hints(located, deadline).await;
         let Some(object) = hints.object else { return };
         // Deduplication is best effort, as it is among owners.
         let _ = self.store_local_hint(located, owner, encode_object(&object), hints.epoch, false).await;

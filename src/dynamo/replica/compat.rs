@@ -1,4 +1,4 @@
-//! Hidden aliases that keep released names compiling. New code must not use them.
+//! Adapters and hidden aliases that keep released names compiling. New code must not use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use super::*;
 use crate::platform::storage::{Copies, CopySize};
-use crate::protocol::causality::{MergeRules, PreviousRun, StartupDecision, VersionVector};
+use crate::protocol::causality::{self, ExpiryChange, MergeRules, PreviousRun, StartupDecision, VersionVector};
 use crate::protocol::gc::{Epoch, GcMarkError, GcRound, GcRoundId, GcStateTransfer, GcStatus, NoSuchRound};
 use crate::protocol::merkle::{CompareParams, MerkleReadPlan, MerkleReadResult, Tree};
 use crate::protocol::snapshot::SnapshotParticipant;
-use crate::protocol::types::{ActorId, Bucket, Digest, StoreId, Wall};
+use crate::protocol::types::{ActorId, Bucket, Digest, Mono, StoreId, Wall};
 
 #[doc(hidden)]
 pub use crate::dynamo::replica::{
@@ -22,6 +22,49 @@ pub use crate::dynamo::replica::{
     TargetHintStats as Waiting, ValueHintRequest as KeepRequest, VersionedWrite as Coordinated,
     WriteBlockReason as Bar,
 };
+
+/// A client write that this node is to assign a version (dot) and store.
+#[derive(Clone, Debug)]
+pub struct ClientWriteRequest {
+    /// The object's storage location.
+    pub place: Place,
+    /// The new value and the versions it supersedes.
+    pub write: causality::Write,
+    /// The bucket's merge rules.
+    pub rules: MergeRules,
+    /// Placement class of the bucket ([`Layout::class_of`](crate::protocol::ring::Layout::class_of)).
+    pub class: u16,
+    /// Sibling limit, enforced only if the write increases the count.
+    pub max_siblings: usize,
+    /// Maximum size of the resulting record in bytes.
+    pub max_object: usize,
+    /// Time after which the write is rejected if it has not started.
+    pub deadline: Mono,
+    /// Whether to flush before replying, regardless of the node's durability setting.
+    pub flush: bool,
+    /// The replica that this node is a fallback for, or `None` if this node is itself a replica.
+    pub stands_for: Option<StoreId>,
+}
+
+impl From<ClientWriteRequest> for LocalWrite {
+    fn from(request: ClientWriteRequest) -> Self {
+        Self {
+            place: request.place,
+            change: request.write,
+            rules: request.rules,
+            class: request.class,
+            max_siblings: request.max_siblings,
+            max_object: request.max_object,
+            deadline: request.deadline,
+            flush: request.flush,
+            fallback_for: request.stands_for,
+            replaces: None,
+            first_attempt: None,
+            expiry: ExpiryChange::Replace,
+            behind: Duration::ZERO,
+        }
+    }
+}
 
 #[doc(hidden)]
 impl Health {

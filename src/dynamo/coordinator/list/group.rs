@@ -14,8 +14,9 @@ use super::{FoundKey, ListPlan, ListRules, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
+use crate::dynamo::coordinator::replies::votes_needed;
 use crate::dynamo::coordinator::restart_retry::RestartRetry;
-use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::SILENT_AFTER;
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
@@ -79,10 +80,11 @@ impl<'a> GroupRead<'a> {
         plan: &'a ListPlan,
         range: &'a ListRange,
     ) -> Result<Option<GroupPage>, Error> {
-        let began = coordinator.inner.env.clock.now();
+        let began = coordinator.now();
         let deadline = began + plan.timeout;
         let mut restart_retry = RestartRetry::new(began, deadline);
         let mut limit = CallLimit::Failover;
+
         loop {
             let Some(mut read) = Self::begin(coordinator, plan, range, deadline, limit)? else { return Ok(None) };
             let _admitted = coordinator.admit()?;
@@ -90,8 +92,9 @@ impl<'a> GroupRead<'a> {
                 Ok(page) => return Ok(Some(page)),
                 Err(error) => error,
             };
+
             let was_slow = error.code == ErrorCode::ReadTimeout || read.has_timeouts();
-            if was_slow && limit.extend(time_left(deadline, coordinator.inner.env.clock.now())) {
+            if was_slow && limit.extend(coordinator.time_left(deadline)) {
                 continue;
             }
             if !coordinator.can_retry_in_new_layout(&read.located.snapshot, deadline)
@@ -110,18 +113,22 @@ impl<'a> GroupRead<'a> {
         deadline: Mono,
         limit: CallLimit,
     ) -> Result<Option<Self>, Error> {
+        if plan.bucket.parent().is_some() {
+            return Ok(None);
+        }
+
         let newest = coordinator.inner.layout_manager.newest();
         let delimiter = newest.and_then(|layout| layout.settings(&plan.bucket).delimiter());
-        let group = delimiter
-            .filter(|_| plan.bucket.parent().is_none())
-            .and_then(|delimiter| range.common_group(&plan.prefix, delimiter.byte()));
+        let group = delimiter.and_then(|delimiter| range.common_group(&plan.prefix, delimiter.byte()));
         let Some(key) = group.and_then(|group| Key::new(group.to_vec()).ok()) else { return Ok(None) };
+
         let located = coordinator.locate(&ObjectId::new(plan.bucket.clone(), key))?;
         let settings = located.snapshot.newest().settings(&plan.bucket);
         if settings.delimiter() != delimiter {
             // The bucket has just been deleted.
             return Ok(None);
         }
+
         Ok(Some(Self {
             requirement: coordinator.read_requirement(&located, plan.r)?,
             rules: ListRules::new(coordinator, &located.snapshot, plan, range),
@@ -142,6 +149,7 @@ impl<'a> GroupRead<'a> {
         self.requirement
             .feasible(|store| up.is_up(store))
             .map_err(|short| coordinator.unavailable_error(&self.located, &short))?;
+
         let mut page = GroupPage { keys: Vec::new(), upto: None, layout: self.located.snapshot.read_version() };
         let mut round = Round {
             after: plan.after.clone(),
@@ -157,11 +165,13 @@ impl<'a> GroupRead<'a> {
                 Err(_) if page.upto.is_some() && self.has_timeouts() => return Ok(page),
                 replies => replies?,
             };
+
             let replicas = replies.len();
             let compared = compare(replies);
             if compared.upto.as_ref().is_some_and(|upto| *upto <= round.after) {
                 return if page.upto.is_some() { Ok(page) } else { Err(self.failure(ErrorCode::ReadTimeout, 0)) };
             }
+
             scanned += compared.keys.len();
             page.upto = compared.upto;
             let last = compared.keys.last_key_value().map(|(last, _)| last.clone());
@@ -175,13 +185,19 @@ impl<'a> GroupRead<'a> {
                     return Ok(page);
                 }
             }
-            let has_time = time_left(deadline, coordinator.inner.env.clock.now()) > plan.timeout / 2;
-            let Some(after) = page.upto.clone().filter(|_| scanned < MAX_SCANNED && has_time) else { return Ok(page) };
+
+            let has_time = coordinator.time_left(deadline) > plan.timeout / 2;
+            if scanned >= MAX_SCANNED || !has_time {
+                return Ok(page);
+            }
+            let Some(after) = page.upto.clone() else { return Ok(page) };
+
             // Later rounds can be large, so they count against the limit on concurrent pages.
             slot = slot.or_else(|| coordinator.begin_page().ok());
             if slot.is_none() {
                 return Ok(page);
             }
+
             let skipped = scanned - page.keys.len();
             let ahead = if skipped == 0 { 0 } else { (2 * skipped).clamp(SCAN_BATCH.0, SCAN_BATCH.1) };
             // A reply with objects may well reach its byte limit, and so end at another key than the others.
@@ -202,6 +218,7 @@ impl<'a> GroupRead<'a> {
         if !self.is_linearizable && entries.iter().all(|entry| entry.siblings == 0) {
             return None;
         }
+
         let found = entries.swap_remove(entries.iter().position(|entry| entry.object.is_some()).unwrap_or(0));
         let needs_read = match &found.object {
             // The replica that sends objects has left out an expired one, which therefore has no lock or promise.
@@ -212,6 +229,7 @@ impl<'a> GroupRead<'a> {
         if !is_agreed || needs_read {
             return Some(None);
         }
+
         entries.clear();
         entries.push(found);
         self.rules.join(position, entries).map(Some)
@@ -233,6 +251,7 @@ impl<'a> GroupRead<'a> {
         let mut unasked: Vec<_> = Ranking::new(self.coordinator, &self.located, &self.requirement).stores().collect();
         let up = inner.peers.up();
         unasked.retain(|store| up.is_up(*store) && self.failed.iter().all(|(failed, _)| failed != store));
+
         let mut pending = Pending::new();
         let mut awaited = Vec::new();
         let mut answered = Vec::new();
@@ -241,6 +260,7 @@ impl<'a> GroupRead<'a> {
         let mut digests = Vec::new();
         // The first replica sends objects, and so does any that is asked later, because it may replace that one.
         let mut is_first_batch = true;
+
         let began = clock.now();
         let mut hedge = self.hedge_delay(&unasked).map(|delay| clock.sleep(delay));
         loop {
@@ -250,21 +270,27 @@ impl<'a> GroupRead<'a> {
                 awaited.push(store);
             }
             is_first_batch = false;
+
             if self.requirement.feasible(|store| answered.contains(&store)).is_ok() {
                 return Ok(replies);
             }
             if pending.is_empty() {
-                let is_late = time_left(self.deadline, clock.now()).is_zero();
+                let is_late = self.coordinator.time_left(self.deadline).is_zero();
                 let code = if is_late { ErrorCode::ReadTimeout } else { ErrorCode::ReplicasFailed };
                 return Err(self.failure(code, answered.len() + digests.len()));
             }
+
             let reply = tokio::select! {
                 biased;
                 reply = pending.next() => reply,
                 () = async { hedge.as_mut().expect("the branch is enabled").await }, if hedge.is_some() => None,
             };
             let Some((store, reply)) = reply else {
-                hedge = (!unasked.is_empty()).then(|| clock.sleep(SILENT_AFTER.max(clock.now().since(began))));
+                hedge = if unasked.is_empty() {
+                    None
+                } else {
+                    Some(clock.sleep(SILENT_AFTER.max(clock.now().since(began))))
+                };
                 let unanswered =
                     awaited.iter().copied().filter(|store| digests.iter().all(|(other, _)| other != store));
                 if hedge.is_some()
@@ -277,6 +303,7 @@ impl<'a> GroupRead<'a> {
                 }
                 continue;
             };
+
             match reply.map(|reply| (PageDigest::sent_in(&reply), reply)) {
                 Ok((Some(digest), _)) => digests.push((store, digest)),
                 Ok((None, reply)) => {
@@ -291,6 +318,7 @@ impl<'a> GroupRead<'a> {
                     }
                 }
             }
+
             if let Some(first) = replies.first() {
                 for (store, digest) in digests.drain(..) {
                     if digest == PageDigest::of_keys(first) {
@@ -315,7 +343,7 @@ impl<'a> GroupRead<'a> {
 
     /// Returns the time after which another replica is asked too, and credits the hedge budget.
     fn hedge_delay(&self, nearest: &[StoreId]) -> Option<Duration> {
-        let asked: usize = self.requirement.groups().iter().map(|group| group.need).sum();
+        let asked = votes_needed(&self.requirement);
         hedge_delay(self.coordinator, self.plan, &nearest[..asked.min(nearest.len())])
     }
 
@@ -332,6 +360,7 @@ impl<'a> GroupRead<'a> {
             dead: true,
             ..self.plan.request(self.located.generation, round.keys, round.bytes)
         };
+
         let call =
             ListCall::new(self.coordinator, self.plan, self.range, Arc::clone(&self.located.snapshot), self.limit);
         let savings = ListSavings {
@@ -339,6 +368,7 @@ impl<'a> GroupRead<'a> {
             spare_dead_keys: SPARE_DEAD_KEYS,
             page_digest: detail == Detail::PageDigest,
         };
+
         let reply = call.with_savings(savings).send(store, list, self.deadline);
         async move {
             let reply =
@@ -348,10 +378,11 @@ impl<'a> GroupRead<'a> {
     }
 
     fn failure(&self, code: ErrorCode, answered: usize) -> Error {
-        let required: usize = self.requirement.groups().iter().map(|group| group.need).sum();
+        let required = votes_needed(&self.requirement);
         let detail = format!(
             "only {answered} of {required} required replicas answered for the range; retry with the same cursor"
         );
+
         let mut error = self.coordinator.with_retry_after(Error::new(code, Outcome::Unknown, detail));
         error.required = u32::try_from(required).ok();
         error.answered = u32::try_from(answered).ok();

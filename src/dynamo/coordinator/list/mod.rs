@@ -34,8 +34,9 @@ pub(crate) use self::group::{GroupPage, GroupRead};
 pub(crate) use self::query::IndexRead;
 pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
+use super::replies::{level_error, votes_needed};
 use super::route::Routes;
-use super::state::{Coordinator, Inner, time_left};
+use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
 use crate::platform::env::bugs;
@@ -170,20 +171,18 @@ struct ListRules {
 impl ListRules {
     fn new(coordinator: &Coordinator, snapshot: &LayoutSnapshot, plan: &ListPlan, range: &ListRange) -> Self {
         let layout = snapshot.newest();
+        let kind = layout.settings(&plan.bucket).kind();
         Self {
             bucket: plan.bucket.clone(),
             layout: layout.clone(),
             range: range.clone(),
-            merge: layout.settings(&plan.bucket).kind().merge_rules(coordinator.inner.idempotency_window),
+            merge: kind.merge_rules(coordinator.inner.idempotency_window),
             now: plan.now,
             values: plan.values,
             is_majority: matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1,
             mode: ListMode::Usual,
             replies: 1,
-            can_cancel: !matches!(
-                layout.settings(&plan.bucket).kind(),
-                BucketKind::Linearizable | BucketKind::LastWriteWins
-            ),
+            can_cancel: !matches!(kind, BucketKind::Linearizable | BucketKind::LastWriteWins),
         }
     }
 }
@@ -201,17 +200,21 @@ impl Keys for ListRules {
         let is_equal = reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
         // A replica that lacks the key sends no entry for it.
         let is_on_all = reply.len() >= self.replies;
+
         if self.mode == ListMode::OnlyKeys {
             let is_disputed = !is_on_all || (self.can_cancel && !is_equal);
             let live = reply.into_iter().next()?;
             return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
         }
+
         if self.mode == ListMode::WithoutExpired && !is_equal && reply.iter().any(|found| found.object.is_none()) {
             let live = reply.into_iter().find(|found| found.siblings > 0)?;
             return Some(FoundKey { siblings: 0, ..live });
         }
+
         let is_chosen = self.is_majority && is_on_all && is_equal;
         let is_kept = self.mode == ListMode::WithDisputed && reply.iter().any(|found| found.siblings > 0);
+
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
         for other in reply {
@@ -223,16 +226,19 @@ impl Keys for ListRules {
                 joined = FoundKey::of(mine, self.now, joined.bytes.max(other.bytes));
             }
         }
+
         // Identical copies skipped the merge, so apply the bucket's merge rules here.
         if let Some(settled) = joined.object.as_ref().and_then(|object| object.resolved_by_lww(&self.merge)) {
             joined = FoundKey::of(settled, self.now, joined.bytes);
         }
+
         // The version of a proposal that may not be chosen must not be used in a condition.
         if let Some(object) =
             joined.object.as_ref().filter(|object| is_chosen && object.is_register() && !object.has_promise())
         {
             joined.digest = ETag::from(object.register_version()).digest;
         }
+
         if !self.values {
             joined.object = None;
         }
@@ -302,33 +308,37 @@ impl Coordinator {
     ) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
-        let deadline = self.inner.env.clock.now() + plan.timeout;
+        let deadline = self.now() + plan.timeout;
+
         let mut again = 0;
         let mut limit = CallLimit::Failover;
         loop {
             let (snapshot, routes) = self.member_routes()?;
             let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
             let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline, limit).await?;
-            let left = time_left(deadline, self.inner.env.clock.now());
+
+            let left = self.time_left(deadline);
             if timed_out_replicas(&page).next().is_some() && limit.extend(left) {
                 continue;
             }
             self.check_timeouts(&mut page, left)?;
+
             if !across.is_empty() {
-                let clock = &self.inner.env.clock;
                 again += 1;
-                if again < MAX_ATTEMPTS && !time_left(deadline, clock.now()).is_zero() {
-                    clock.sleep(GC_RETRY_DELAY.min(time_left(deadline, clock.now()))).await;
+                if again < MAX_ATTEMPTS && !left.is_zero() {
+                    self.inner.env.clock.sleep(GC_RETRY_DELAY.min(left)).await;
                     continue;
                 }
                 mark_as_gaps(&mut page, &across, &rules());
             }
+
             if mode == ListMode::OnlyKeys
                 && page.keys.iter().filter(|(_, found)| found.siblings == 0).count() > MAX_DISPUTED
             {
                 mode = ListMode::Usual;
                 continue;
             }
+
             if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
                 continue;
             }
@@ -341,10 +351,10 @@ impl Coordinator {
         if self.inner.lists.fetch_add(1, Ordering::Relaxed) < MAX_CONCURRENT_PAGES {
             return Ok(page);
         }
-        self.inner.metrics.quorum.overloaded.inc();
+
         let detail =
             format!("this node is at its limit of {MAX_CONCURRENT_PAGES} concurrent list requests; retry later");
-        Err(self.with_retry_after(Error::refused(ErrorCode::Overloaded, detail)))
+        Err(self.overloaded_error(detail))
     }
 
     /// Builds a page. Also returns the partitions whose replies span a tombstone GC seal.
@@ -357,18 +367,19 @@ impl Coordinator {
         deadline: Mono,
         limit: CallLimit,
     ) -> Result<(ListPage<FoundKey>, BTreeSet<PartitionId>), Error> {
-        let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         if plan.r == Level::Any {
-            return Err(to_error(LevelError::AnyReads));
+            return Err(level_error(LevelError::AnyReads));
         }
+
         let layout = snapshot.newest();
         let grid = layout.grid();
         let settings = layout.settings(&plan.bucket);
         let requirements: Result<Vec<_>, LevelError> =
             grid.partitions().map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r)).collect();
-        let requirements = requirements.map_err(to_error)?;
-        let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
-        rules.replies = requirements.iter().map(|requirement| votes(requirement.groups())).max().unwrap_or(1);
+        let requirements = requirements.map_err(level_error)?;
+
+        rules.replies = requirements.iter().map(votes_needed).max().unwrap_or(1);
+
         let joins = rules.replies > 1 && rules.mode != ListMode::OnlyKeys;
         // A linearizable key's ETag is in its record.
         let records =
@@ -376,16 +387,17 @@ impl Coordinator {
         let savings =
             ListSavings { omits_expired: joins && rules.mode == ListMode::WithoutExpired, ..ListSavings::default() };
         let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit).with_savings(savings);
+
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
         let cover = Cover::new(self.inner.me, requirements)
             .avoiding(self.inner.peers.up().avoided())
             .with_tiers(distances.tiers());
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
+
         let mut pending: Pending<(usize, ListReply)> = Pending::new();
-        let mut under: PartitionEpochs = PartitionEpochs::default();
-        let clock = Arc::clone(&self.inner.env.clock);
-        let mut late = clock.sleep(time_left(deadline, clock.now()));
+        let mut under = PartitionEpochs::default();
+        let mut late = self.inner.env.clock.sleep(self.time_left(deadline));
         loop {
             let up = self.inner.peers.up();
             let is_up = |store| store == self.inner.me || up.is_up(store);
@@ -429,6 +441,7 @@ impl Coordinator {
             let detail = "too few replicas answered the list request in time; retry with the same cursor";
             Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail)
         };
+
         // A timeout is no sign of failure if the deadline shortened it, or if the replica is the local one.
         if timed_out_replicas(page).any(|store| time_left < FAILOVER_TIME || store == self.inner.me) {
             return Err(timed_out());
@@ -449,12 +462,14 @@ impl Coordinator {
             silent.sort();
             alike.entry(silent).or_default().push(partition);
         }
+
         let mut gaps: Vec<PlannedGap> =
             alike.into_iter().map(|(silent, partitions)| PlannedGap { partitions, silent }).collect();
         gaps.sort_by_key(|gap| gap.partitions.first().copied());
         if self.inner.env.buggify.breaks(bugs::LIST_HIDES_GAPS) {
             gaps.clear();
         }
+
         let lists = &self.inner.metrics.lists;
         lists.keys.inc_by(keys.len() as u64);
         lists.gaps.inc_by(gaps.iter().map(|gap| gap.partitions.len() as u64).sum());

@@ -15,15 +15,14 @@ use tokio::sync::oneshot;
 
 use super::record::{Hint, HintedObject, hint_key, hint_size};
 use super::{HintOp, HintWork};
-use crate::dynamo::replica::WriteFailure;
 use crate::dynamo::replica::place::Place;
-use crate::dynamo::replica::requests::client_write::{ClientWriteRequest, VersionedWrite};
-use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteChecks};
+use crate::dynamo::replica::requests::client_write::{LocalWrite, VersionedWrite};
+use crate::dynamo::replica::shard::{Op, Shard};
+use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteFailure};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::types::{PartitionId, StoreId, Wall};
+use crate::protocol::types::{PartitionId, Stamp, StoreId, Wall};
 
 /// A request to store an object as a fallback for a replica.
 #[derive(Clone, Debug)]
@@ -53,13 +52,16 @@ impl Shard {
         self.record_peer_epochs(place.partition, *sealed, Epoch::FIRST)?;
         self.check_hint_epoch(place.partition, Epoch(*epoch))?;
         let incoming = decode_object(record.clone()).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
+
         let slot = self.slot(work, *owner, &place.stored)?;
         let known = slot.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
+
         let mut object = hinted_object(known.as_ref())?;
         if !self.health.disk_space().admits(&object, &incoming, MergeCause::Written) {
             return Err(self.reject_for_disk_space());
         }
+
         let merged = object.merge(&incoming, rules);
         self.count_dot_collisions(place.partition, &merged);
         if known.is_some() && !merged.changed {
@@ -68,6 +70,7 @@ impl Shard {
             }
             return Ok(());
         }
+
         let record = if object == incoming { record.clone() } else { encode_object(&object) };
         let (epoch, tenure) = known.map_or((*epoch, 0), |known| (known.epoch.min(*epoch), known.tenure));
         self.store_hint(work, *owner, place, HintedObject { epoch, tenure, record }, *since)
@@ -77,26 +80,27 @@ impl Shard {
     pub(in crate::dynamo::replica) fn write_as_fallback(
         &mut self,
         work: &mut HintWork,
-        request: &ClientWriteRequest,
+        write: &LocalWrite,
         owner: StoreId,
-        checks: WriteChecks,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_writable()?;
-        let place = &request.place;
+
+        let place = &write.place;
         let known = self.slot(work, owner, &place.stored)?.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
         let object = hinted_object(known.as_ref())?;
+
         let tenure = match known.as_ref().map_or(0, |known| known.tenure) {
             0 => self.env.entropy.u64().max(1),
             tenure => tenure,
         };
-        let above = crate::protocol::types::Stamp::default();
-        let mut minted = self.assign_version(&object, request, Some(tenure), above, checks)?;
+        let mut minted = self.assign_version(&object, write, Some(tenure), Stamp::default())?;
         // A write with no earlier hint contains no old data, so it can use the current epoch.
         minted.epoch = known.map_or_else(|| self.hint_epoch(place.partition), |existing| Epoch(existing.epoch));
         if minted.replayed {
             return Ok(minted);
         }
+
         let epoch = minted.epoch.0;
         self.store_hint(work, owner, place, HintedObject { epoch, tenure, record: minted.record.clone() }, None)?;
         Ok(minted)
@@ -114,6 +118,7 @@ impl Shard {
         let revision = digest_of_record(&kept.record);
         let since = since.unwrap_or_else(|| self.env.clock.wall());
         let left = Hint { owed: true, revision, since, kept: Some(kept), refers: false };
+
         let grows = work.added_bytes;
         let slot = self.slot(work, owner, &place.stored)?;
         let before = slot.after.as_ref().map_or(0, |hint| hint_size(&place.stored, hint));
@@ -123,6 +128,7 @@ impl Shard {
             // Keep the existing hint and reject the new data.
             return if self.env.buggify.breaks(bugs::ACK_DROPPED_HINT) { Ok(()) } else { Err(ReplicaError::HintsFull) };
         }
+
         slot.after = Some(match slot.after.take() {
             Some(snapshot) => snapshot.merged(left),
             None => left,
@@ -155,6 +161,7 @@ impl Shard {
             if one.as_ref() == Some(&record) {
                 continue;
             }
+
             let object = decode_object(record.clone()).map_err(|_| ReplicaError::Damaged)?;
             match &mut all {
                 None => (one, all) = (Some(record), Some(object)),
@@ -165,6 +172,7 @@ impl Shard {
                 }
             }
         }
+
         if one.is_none() && self.hints.has_gaps() {
             // An unreadable range might contain this key, so do not report "not found".
             return Err(ReplicaError::HintUnreadable);
@@ -185,10 +193,7 @@ impl Replica {
         self.inject_overload()?;
         let (answer, answered) = oneshot::channel();
         let partition = request.place.partition;
-        self.send(
-            partition,
-            crate::dynamo::replica::shard::Op::Hint(HintOp::Keep { request: Box::new(request), answer }),
-        )?;
+        self.send(partition, Op::Hint(HintOp::Keep { request: Box::new(request), answer }))?;
         answered.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 
@@ -198,7 +203,6 @@ impl Replica {
         place: Place,
         rules: MergeRules,
     ) -> Result<Option<(Bytes, u64)>, ReplicaError> {
-        let at: PartitionId = place.partition;
-        self.run(at, move |shard| shard.merged_value_hints(&place, &rules)).await?
+        self.run(place.partition, move |shard| shard.merged_value_hints(&place, &rules)).await?
     }
 }
