@@ -99,6 +99,12 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} detected two nodes running on copies of one data directory."
+      - alert: QuorateSafetyCheckFailed
+        expr: increase(quorate_invariant_breaches_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refused a request because a safety check failed."
       - alert: QuorateDirectoryWentBack
         # A rollback is detected at startup, before the first scrape, so increase() alone would miss it.
         expr: >-

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::dynamo::replica::{LocalRead, ReplicaError, WriteBlockReason};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
+use crate::platform::metrics::{Breach, Metrics};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 use crate::protocol::causality::{decode_object, digest_of_record};
@@ -137,4 +138,29 @@ pub(crate) fn can_retry_elsewhere(code: ErrorCode) -> bool {
             | ErrorCode::ReplicasFailed
             | ErrorCode::SessionUnmet
     )
+}
+
+/// Keeps a request from succeeding with fewer replies than it needs, whatever the tally has decided.
+pub(super) fn check_quorum(metrics: &Metrics, invariant: &'static str, counted: Counted) -> Result<(), Error> {
+    Ok(metrics.invariants.check(invariant, counted.answered >= counted.needed)?)
+}
+
+impl From<Breach> for Error {
+    fn from(breach: Breach) -> Self {
+        Self::new(ErrorCode::Internal, Outcome::Unknown, breach.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn success_without_a_quorum_becomes_an_error() {
+        let metrics = Metrics::default();
+        let check = |answered| check_quorum(&metrics, "I-ACK", Counted { answered, needed: 2, ..Counted::default() });
+        assert_eq!(check(2), Ok(()));
+        assert_eq!(check(1).map_err(|error| (error.code, error.outcome)), Err((ErrorCode::Internal, Outcome::Unknown)));
+        assert_eq!(metrics.invariants.breaches.get(), 1);
+    }
 }

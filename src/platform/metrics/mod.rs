@@ -22,6 +22,7 @@ pub use groups::{
     ReplicaMetrics, ScrubMetrics, SnapshotMetrics, TransportMetrics,
 };
 pub use hints::{HintDropReason, HintMetrics};
+pub(crate) use invariants::Breach;
 pub(crate) use process::process_bytes;
 pub use requests::{HttpMetrics, OperationMetrics, OutcomeLabel, SessionMetrics};
 pub use store::StoreMetrics;
@@ -39,6 +40,7 @@ mod fleet;
 mod groups;
 mod hints;
 mod indexes;
+mod invariants;
 mod process;
 mod redis;
 mod relay;
@@ -105,6 +107,7 @@ pub struct Metrics {
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) indexes: indexes::IndexMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
+    pub(crate) invariants: invariants::InvariantMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
     pub(crate) collections: collections::CollectionMetrics,
@@ -150,6 +153,7 @@ impl Metrics {
         let store = StoreMetrics::new(at);
         let indexes = indexes::IndexMetrics::new(at);
         let upkeep = upkeep::UpkeepMetrics::new(at);
+        let invariants = invariants::InvariantMetrics::new(at);
         let relay = relay::RelayMetrics::new(at);
         let staleness = staleness::StalenessMetrics::new(at);
         Self {
@@ -186,6 +190,7 @@ impl Metrics {
             store,
             indexes,
             upkeep,
+            invariants,
             relay,
             staleness,
         }

@@ -14,7 +14,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
-use crate::dynamo::coordinator::replies::{is_layout_mismatch, quorum_error};
+use crate::dynamo::coordinator::replies::{check_quorum, is_layout_mismatch, quorum_error};
 use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
 use crate::dynamo::replica::{MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode};
@@ -325,7 +325,8 @@ impl ReadAttempt {
                         self.coordinator.inner.metrics.quorum.divergent_reads.inc();
                     }
 
-                    self.answer = Some(Ok(CoordinatedRead {
+                    let checked = check_quorum(&self.coordinator.inner.metrics, "I-OVERLAP", found.counted);
+                    self.answer = Some(checked.map(|()| CoordinatedRead {
                         explain: self.explain(now),
                         digest: found.object.as_ref().and_then(|object| self.core.digest_of(object)),
                         object: found.object,

@@ -107,6 +107,7 @@ impl WriteTask {
                 self.respond(Err(match failure {
                     WriteFailure::Replica(error) => self.coordinator.client_error(&error),
                     WriteFailure::Rejected(rejection) => rejection.into(),
+                    WriteFailure::Breach(breach) => breach.into(),
                 }));
                 None
             }

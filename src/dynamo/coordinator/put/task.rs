@@ -8,7 +8,7 @@ use super::unseen::Unseen;
 use crate::dynamo::cluster::QuorumGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
-use crate::dynamo::coordinator::replies::quorum_error;
+use crate::dynamo::coordinator::replies::{check_quorum, quorum_error};
 use crate::dynamo::coordinator::state::{Coordinator, IdempotencyClaim};
 use crate::dynamo::replica::VersionedWrite;
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
@@ -86,10 +86,12 @@ impl WriteTask {
 
         let explain = self.located.explain(core.recorder(), self.explain_from, || self.coordinator.now());
         let result = match action {
-            PutAction::Answer(counted) => Ok(Acknowledged {
-                wrote: self.success(coordinated, counted, explain),
-                unseen: Unseen::of(self, coordinated),
-            }),
+            PutAction::Answer(counted) => {
+                check_quorum(&self.coordinator.inner.metrics, "I-ACK", counted).map(|()| Acknowledged {
+                    wrote: self.success(coordinated, counted, explain),
+                    unseen: Unseen::of(self, coordinated),
+                })
+            }
             PutAction::Fail { why, counted } => {
                 Err(Error { explain: explain.map(Box::new), ..self.failure(why, counted, core) })
             }

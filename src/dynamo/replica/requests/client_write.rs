@@ -16,7 +16,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{ActorId, Digest, Mono, Stamp, StoreId, Wall, invariant};
+use crate::protocol::types::{ActorId, Digest, Mono, Stamp, StoreId, Wall};
 
 /// A client's write in a shard's queue, which is to get a version (dot) and be stored.
 #[derive(Debug)]
@@ -183,8 +183,10 @@ impl Shard {
         }
         // An old context may contain entries that have since been pruned.
         let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
-        invariant!("I-MINT", minted.dot.stamp > minter.floor);
-        invariant!("I-CONVERGE", object.is_canonical());
+        let invariants = &self.metrics.invariants;
+        let is_new_dot = minted.dot.stamp > minter.floor && !local.context().covers(minted.dot);
+        invariants.check("I-MINT", is_new_dot).map_err(WriteFailure::Breach)?;
+        invariants.check("I-CONVERGE", object.is_canonical()).map_err(WriteFailure::Breach)?;
 
         let versioned = VersionedWrite::encode(object, minted.dot, false, epoch);
         check_limits(local, write, &versioned)?;

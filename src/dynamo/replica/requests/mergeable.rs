@@ -2,6 +2,7 @@
 
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{LocalWrite, ReplicaError, VersionedWrite};
+use crate::platform::metrics::Breach;
 use crate::protocol::causality::Object;
 use crate::protocol::causality::mergeable::{Applied, Command, Rejection, Writer};
 use crate::protocol::gc::GcState;
@@ -12,6 +13,7 @@ use crate::protocol::types::Stamp;
 pub(crate) enum WriteFailure {
     Replica(ReplicaError),
     Rejected(Rejection),
+    Breach(Breach),
 }
 
 impl From<ReplicaError> for WriteFailure {
@@ -25,6 +27,7 @@ impl From<WriteFailure> for ReplicaError {
         match failure {
             WriteFailure::Replica(error) => error,
             WriteFailure::Rejected(rejection) => Self::Malformed(rejection.to_string()),
+            WriteFailure::Breach(breach) => Self::Malformed(breach.to_string()),
         }
     }
 }
