@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 
 use super::identity::partition_key;
 use super::place::{bucket_name_of, generation_and_key_of};
-use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::{Buggify, bugs};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
@@ -247,17 +246,8 @@ impl Replica {
             let active = logs.active.load();
             let records = active.values().map(|log| logs.add_record(log, empty_key.clone(), now, &mut batch));
             let appended = Appended(records.collect());
-            shard.commit_log_batch(batch, Durability::Flush).map(|()| appended.publish(&shard.env.buggify))
+            shard.commit_now(batch, Durability::Flush).map(|()| appended.publish(&shard.env.buggify))
         })
         .await?
-    }
-}
-
-impl Shard {
-    fn commit_log_batch(&self, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
-        self.storage.commit(batch, durability).map(drop).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })
     }
 }

@@ -31,7 +31,10 @@ impl ClockPair {
     pub(crate) fn gain_since(self, earlier: Self, limit: Duration) -> Option<i64> {
         let lead = |pair: Self| i128::from(pair.wall.0) - i128::from(pair.mono.0 / 1000);
         let gain = lead(self) - lead(earlier);
-        i64::try_from(gain).ok().filter(|_| gain.unsigned_abs() <= limit.max(MIN_STEP).as_millis())
+        if gain.unsigned_abs() > limit.max(MIN_STEP).as_millis() {
+            return None;
+        }
+        i64::try_from(gain).ok()
     }
 }
 

@@ -59,22 +59,13 @@ impl Identity {
     pub fn disowns(&self, generation: u64, boot: u64) -> bool {
         self.is_foreign_run(generation, boot)
     }
-    pub fn settle(
-        &self,
-        start: StartupDecision,
-    ) -> Result<(), StorageError> {
+    pub fn settle(&self, start: StartupDecision) -> Result<(), StorageError> {
         self.apply_startup_decision(start)
     }
-    pub fn new_tenure(
-        &self,
-        partition: PartitionId,
-    ) -> Result<(), StorageError> {
+    pub fn new_tenure(&self, partition: PartitionId) -> Result<(), StorageError> {
         self.renew_ownership_id(partition)
     }
-    pub fn new_tenures(
-        &self,
-        partitions: &[PartitionId],
-    ) -> Result<(), StorageError> {
+    pub fn new_tenures(&self, partitions: &[PartitionId]) -> Result<(), StorageError> {
         self.renew_ownership_ids(partitions)
     }
     pub fn acts_as(&self, partition: PartitionId) -> ActorId {
@@ -99,29 +90,16 @@ impl Replica {
     ) -> Result<T, StorageError> {
         self.recovery().with_copies(job).await
     }
-    pub fn read_at_once(
-        &self,
-        place: &Place,
-    ) -> Option<Result<Option<Bytes>, ReplicaError>> {
+    pub fn read_at_once(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
         self.read_cached(place)
     }
-    pub fn mint(
-        &self,
-        request: ClientWriteRequest,
-    ) -> Result<PendingWrite, ReplicaError> {
+    pub fn mint(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
         self.submit_write(request)
     }
-    pub async fn keep_hint(
-        &self,
-        request: ValueHintRequest,
-    ) -> Result<bool, ReplicaError> {
+    pub async fn keep_hint(&self, request: ValueHintRequest) -> Result<bool, ReplicaError> {
         self.store_value_hint(request).await
     }
-    pub async fn kept(
-        &self,
-        place: Place,
-        rules: MergeRules,
-    ) -> Result<Option<(Bytes, u64)>, ReplicaError> {
+    pub async fn kept(&self, place: Place, rules: MergeRules) -> Result<Option<(Bytes, u64)>, ReplicaError> {
         self.read_value_hints(place, rules).await
     }
     pub async fn end_hint(
@@ -133,12 +111,7 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         self.remove_hint(target, stored, revision, why).await
     }
-    pub async fn leave_hints(
-        &self,
-        place: Place,
-        revision: Digest,
-        targets: Vec<StoreId>,
-    ) -> Result<(), ReplicaError> {
+    pub async fn leave_hints(&self, place: Place, revision: Digest, targets: Vec<StoreId>) -> Result<(), ReplicaError> {
         self.store_reference_hints(place, revision, targets).await
     }
     pub async fn leave_hints_since(
@@ -150,26 +123,16 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         self.store_reference_hints_since(place, revision, targets, since).await
     }
-    pub async fn read_to_mend(
-        &self,
-        place: Place,
-    ) -> Result<Option<Bytes>, ReplicaError> {
+    pub async fn read_to_mend(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
         self.read_for_recovery(place).await
     }
     pub async fn suspect(&self, place: Place) {
         self.quarantine_key(place).await
     }
-    pub async fn remember(
-        &self,
-        entries: Vec<(Bytes, Bytes)>,
-    ) -> Result<(), ReplicaError> {
+    pub async fn remember(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
         self.persist_meta(entries).await
     }
-    pub async fn unmark(
-        &self,
-        partition: PartitionId,
-        mark_count: u64,
-    ) -> Result<(), ReplicaError> {
+    pub async fn unmark(&self, partition: PartitionId, mark_count: u64) -> Result<(), ReplicaError> {
         self.clear_mark_if_unchanged(partition, mark_count).await
     }
 }
@@ -196,9 +159,7 @@ impl HintStats {
 
 #[doc(hidden)]
 impl PendingWrite {
-    pub async fn minted(
-        &mut self,
-    ) -> Result<VersionedWrite, ReplicaError> {
+    pub async fn minted(&mut self) -> Result<VersionedWrite, ReplicaError> {
         self.versioned().await
     }
 }

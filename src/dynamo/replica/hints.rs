@@ -371,10 +371,7 @@ impl Replica {
             }
             let mut batch = Batch::new();
             batch.delete(Keyspace::Meta, stats::mark_key(partition));
-            shard.storage.commit(batch, Durability::Os).map(drop).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
-            })
+            shard.commit_now(batch, Durability::Os)
         })
         .await?
     }

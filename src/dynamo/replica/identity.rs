@@ -167,6 +167,8 @@ impl Identity {
     /// marker before any other write. No version may be assigned before [`Identity::apply_startup_decision`].
     pub fn open(storage: Arc<dyn Storage>, env: &Env) -> Result<Self, StorageError> {
         let meta = |key: &[u8]| storage.get(Keyspace::Meta, key);
+        let number = |key: &[u8]| meta(key)?.map_or(Ok(0), |bytes| fixed_bytes(&bytes).map(u64::from_be_bytes));
+
         let known = match (meta(meta_keys::NODE_ID)?, meta(meta_keys::STORE_ID)?) {
             (Some(node), Some(store)) => Some((fixed_bytes(&node)?, fixed_bytes(&store)?)),
             _ => None,
@@ -177,20 +179,18 @@ impl Identity {
                 (NodeId::from_bits(u128::from_be_bytes(node)), StoreId::from_bits(u128::from_be_bytes(store)))
             },
         );
-        let last_generation =
-            meta(meta_keys::GENERATION)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let last_boot =
-            meta(meta_keys::BOOT_ID)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+
+        let last_generation = number(meta_keys::GENERATION)?;
+        let last_boot = number(meta_keys::BOOT_ID)?;
         let generation = last_generation + 1;
         let boot = env.entropy.u64();
         let incarnation =
             meta(meta_keys::INCARNATION)?.map(|b| fixed_bytes(&b).map(u128::from_be_bytes)).transpose()?;
-        let leased =
-            meta(meta_keys::CLOCK_LEASE)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let leased = number(meta_keys::CLOCK_LEASE)?;
         let opened =
             Opened { new: known.is_none(), clean: meta(meta_keys::CLEAN_SHUTDOWN)?.is_some() && incarnation.is_some() };
-        let progress =
-            meta(meta_keys::PROGRESS)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let progress = number(meta_keys::PROGRESS)?;
+
         let mut history = decode_history(&meta(meta_keys::RUN_HISTORY)?.unwrap_or_default());
         if last_generation > 0 {
             history.insert(last_generation, last_boot);
@@ -198,6 +198,7 @@ impl Identity {
         while history.len() > HISTORY_KEPT {
             history.pop_first();
         }
+
         let mut batch = Batch::new();
         batch.delete(Keyspace::Meta, meta_keys::CLEAN_SHUTDOWN);
         batch.put(Keyspace::Meta, meta_keys::NODE_ID, node.as_bytes().to_vec());
@@ -212,6 +213,7 @@ impl Identity {
         }
         let runs = history.iter().flat_map(|(generation, boot)| [*generation, *boot]);
         batch.put(Keyspace::Meta, meta_keys::RUN_HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
+
         let tenures = per_partition(&*storage, meta_keys::OWNERSHIP_IDS)?
             .into_iter()
             .map(|(p, bits)| (p, OwnershipId(bits)))
@@ -219,6 +221,7 @@ impl Identity {
         let floors =
             per_partition(&*storage, meta_keys::GC_WATERMARKS)?.into_iter().map(|(p, bits)| (p, Stamp(bits))).collect();
         storage.commit(batch, Durability::Flush)?;
+
         Ok(Self {
             node,
             store,
@@ -636,13 +639,7 @@ fn decode_history(bytes: &[u8]) -> BTreeMap<u64, u64> {
 }
 
 pub(super) fn per_partition(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<(PartitionId, u64)>, StorageError> {
-    use std::ops::Bound::{Excluded, Included};
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    storage
-        .scan(Keyspace::Meta, Included(prefix), Excluded(&end))
+    meta_keys::scan(storage, prefix)
         .map(|entry| {
             let (key, value) = entry?;
             let partition = fixed_bytes(&key.slice(prefix.len()..))?;

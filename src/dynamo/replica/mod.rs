@@ -33,8 +33,8 @@ mod shared_commit;
 mod tests;
 mod upkeep;
 
-use std::sync::{Arc, Condvar, MutexGuard};
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Condvar, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -54,6 +54,7 @@ pub use index::UNUSED;
 pub(crate) use observer::{Change, CommitObserver};
 pub(crate) use place::bucket_of;
 pub use place::{Place, name_of, range_of};
+pub(crate) use recovery::Recovery;
 pub(crate) use recovery::bulk::Quarantined;
 pub(crate) use recovery::ingest::{PageLoader, Pages};
 pub(crate) use recovery::isolated_writes::{ISOLATED_AFTER, IsolatedWrites};
@@ -73,14 +74,13 @@ pub(crate) use requests::register::{Phase, Vote};
 pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub use shard::{MergeCause, MergeRequest};
 pub(crate) use upkeep::Upkeep;
-pub(crate) use upkeep::gc::Gc;
-pub(crate) use recovery::Recovery;
 pub use upkeep::audit::{Audit, audit};
 pub(crate) use upkeep::census::Size;
 pub(crate) use upkeep::class::bucket_prefix;
 pub(crate) use upkeep::delete::PurgeCursor;
 pub use upkeep::delete::{BucketFn, DigestPage};
 pub(crate) use upkeep::expiry::expire_early;
+pub(crate) use upkeep::gc::Gc;
 pub use upkeep::gc::GcCandidates;
 pub(crate) use upkeep::old_copies::remove_old_copies;
 pub(crate) use upkeep::pressure::short_grace;
@@ -184,7 +184,8 @@ impl Inner {
         let memory = Arc::clone(&self.queue_memory);
         self.queues.push(queue);
         self.shard_activity.push(Arc::clone(&activity));
-        self.key_facts.push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
+        self.key_facts
+            .push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
 
         if self.blocking == Blocking::Inline {
             shard.env.tasks.clone().spawn(run_inline(shard, ops, activity, memory));
@@ -193,9 +194,14 @@ impl Inner {
 
         let mut threads = self.threads.lock();
         for _ in 0..READERS_PER_SHARD {
-            threads.push(self.readers.add(Arc::clone(&shard.storage), shard.replies.clone(), Activity::new(&self.clock))?);
+            threads.push(self.readers.add(
+                Arc::clone(&shard.storage),
+                shard.replies.clone(),
+                Activity::new(&self.clock),
+            )?);
         }
-        threads.push(std::thread::Builder::new().name(name).spawn(move || run_on_thread(shard, ops, &activity, &memory))?);
+        threads
+            .push(std::thread::Builder::new().name(name).spawn(move || run_on_thread(shard, ops, &activity, &memory))?);
         Ok(())
     }
 }
@@ -270,7 +276,9 @@ impl Replica {
         for committer in SharedCommits::committers(&storage, options.threads.max(1), MAX_WAIT) {
             let classes = class::Classes::new(recorded.clone(), Arc::clone(&inner.move_needed));
             let shard = Shard::new(env, &inner.shared, classes, shares_commits.then_some(committer), options);
-            inner.start_shard(shard).map_err(|error| StorageError::Io(format!("cannot start a storage thread: {error}")))?;
+            inner
+                .start_shard(shard)
+                .map_err(|error| StorageError::Io(format!("cannot start a storage thread: {error}")))?;
         }
 
         if let Some(maintenance) = storage.maintenance() {
@@ -283,12 +291,12 @@ impl Replica {
         Upkeep { replica: self }
     }
 
-    pub(crate) const fn gc(&self) -> Gc<'_> {
-        Gc { replica: self }
+    pub(crate) fn gc(&self) -> Gc<'_> {
+        Gc { replica: self, states: &self.inner.gc_states }
     }
 
-    pub(crate) const fn recovery(&self) -> Recovery<'_> {
-        Recovery { replica: self }
+    pub(crate) fn recovery(&self) -> Recovery<'_> {
+        Recovery { replica: self, snapshotting: &self.inner.snapshotting }
     }
 
     /// Reports all later commits to `observer`. Observers are never removed.
@@ -391,10 +399,7 @@ impl Replica {
             for (key, value) in entries {
                 batch.put(Keyspace::Meta, key, value);
             }
-            shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
-            })
+            shard.commit_now(batch, Durability::Flush)
         })
         .await?
     }

@@ -22,7 +22,9 @@ impl ReplySender {
 
     pub(super) fn send<T: Send + 'static>(&self, replies: Vec<(oneshot::Sender<T>, T)>) {
         let replies = SendOnDrop(replies);
-        if let Some(runtime) = self.0.as_ref().filter(|_| replies.0.len() > 1) {
+        if let Some(runtime) = &self.0
+            && replies.0.len() > 1
+        {
             runtime.spawn(async move { drop(replies) });
         }
     }

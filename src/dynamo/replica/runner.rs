@@ -50,7 +50,9 @@ impl Drop for UnparkOnDrop {
 
 impl Wake for Wakeup {
     fn wake(self: Arc<Self>) {
-        self.committer.as_ref().inspect(|committer| committer.expect_batch());
+        if let Some(committer) = &self.committer {
+            committer.expect_batch();
+        }
         let unpark = UnparkOnDrop(self.thread.clone());
         if let Some(runtime) = &self.runtime {
             runtime.spawn(async move {
@@ -72,34 +74,41 @@ pub(super) fn run_on_thread(
     let wakeup =
         Wakeup { thread: std::thread::current(), runtime: shard.replies.runtime(), committer: committer.clone() };
     let waker = Waker::from(Arc::new(wakeup));
+
     loop {
         match queue.poll_recv_many(&mut Context::from_waker(&waker), &mut ops, BATCH) {
             Poll::Ready(0) => return,
             Poll::Ready(_) => {}
             Poll::Pending => {
-                committer.as_ref().inspect(|committer| committer.expect_nothing());
+                if let Some(committer) = &committer {
+                    committer.expect_nothing();
+                }
                 std::thread::park();
                 continue;
             }
         }
+
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         let health = Arc::clone(&shard.health);
         let identity = Arc::clone(&shard.identity);
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
             let _running = activity.begin();
-            let _job = is_job(&ops[0]).then(|| activity.time_job());
+            let _job = if is_job(&ops[0]) { Some(activity.time_job()) } else { None };
             match &committer {
                 Some(committer) if is_job(&ops[0]) => committer.expect_nothing(),
                 Some(committer) => committer.expect_batch(),
                 None => {}
             }
+
             let (prepared, bytes) = prepare_next_batch(&mut shard, &mut ops);
             let (_, finished) = shard.commit(prepared);
+
             shard.measure_memory();
             memory.release(bytes);
             shard.send_commit_replies(finished);
         }
+
         drop(guard);
         if stop {
             return;
@@ -122,7 +131,8 @@ pub(super) async fn run_inline(
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         while !ops.is_empty() {
             let _running = activity.begin();
-            let _job = is_job(&ops[0]).then(|| activity.time_job());
+            let _job = if is_job(&ops[0]) { Some(activity.time_job()) } else { None };
+
             let read_time = shard.storage.simulated_read_time();
             if !read_time.is_zero() {
                 shard.env.clock.sleep(read_time).await;
@@ -132,6 +142,7 @@ pub(super) async fn run_inline(
                 // Let other replicas see the dot while a crash could still lose it here.
                 shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
             }
+
             let flush_time = shard.storage.simulated_flush_time();
             if !flush_time.is_zero() && prepared.needs_flush() {
                 shard.env.clock.sleep(flush_time).await;

@@ -201,6 +201,32 @@ struct Dirty {
     leaf: u8,
 }
 
+/// The effects of a batch's operations so far.
+#[derive(Default)]
+struct Draft {
+    loaded: BTreeMap<Bytes, Loaded>,
+    hints: HintWork,
+    waiting: Vec<Waiter>,
+    versioned: EarlyReplies<Result<VersionedWrite, WriteFailure>>,
+    added: EarlyReplies<Added>,
+    mended: Vec<Bytes>,
+    /// False if the batch has only reference hints, which need no flush.
+    has_data: bool,
+    must_flush: bool,
+    always_flushes: bool,
+}
+
+/// Replies that are sent before the commit.
+type EarlyReplies<T> = Vec<(oneshot::Sender<T>, T)>;
+
+impl Draft {
+    fn await_commit(&mut self, waiter: Waiter, has_data: bool, must_flush: bool) {
+        self.has_data |= has_data;
+        self.must_flush |= must_flush;
+        self.waiting.push(waiter);
+    }
+}
+
 /// A batch that is ready to be committed.
 pub(super) struct Prepared {
     batch: Batch,
@@ -288,101 +314,107 @@ impl Shard {
     /// writes. Takes no further operation once the batch changes [`ENTRIES_PER_JOB`] entries of secondary indexes, or
     /// has loaded [`MAX_LOADED_BYTES`].
     pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
-        let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
-        let mut waiting = Vec::new();
-        let mut versioned = Vec::new();
-        let mut added = Vec::new();
-        let mut mended = Vec::new();
-        let mut hints = HintWork::default();
-        // A batch with only reference hints needs no flush.
-        let mut data = false;
-        let mut flush = false;
-        let mut always_flushes = false;
-        let mut await_commit = |waiter: Waiter, has_data: bool, needs_flush: bool| {
-            data |= has_data;
-            flush |= needs_flush;
-            waiting.push(waiter);
-        };
+        let mut draft = Draft::default();
         let indexes = self.indexes.load();
         let mut entries = 0;
         *self.loaded_bytes.get_mut() = 0;
+
         for op in ops {
             let indexed_key = op.written_key().filter(|stored| indexes.covers(stored)).cloned();
-            match op {
-                Op::Read { place, answer } => {
-                    // The reader may have stopped waiting.
-                    let _ = answer.send(self.read_to_send(&place));
-                }
-                Op::Run(job) => job(self),
-                Op::Stop => {}
-                Op::Flush { answer } => match self.check_writable() {
-                    Ok(()) => {
-                        always_flushes = true;
-                        await_commit(answer.into(), true, true);
-                    }
-                    Err(error) => drop(answer.send(Err(error))),
-                },
-                Op::Hint(op) => {
-                    let (retains, flush) = op.durability_needs();
-                    if let Some(answer) = self.apply_hint_op(&mut hints, op) {
-                        await_commit(answer.into(), retains, flush);
-                    }
-                }
-                Op::Merge { request, answer } => match self.merge(&mut loaded, &request) {
-                    Ok(has_unseen) => {
-                        if request.cause == MergeCause::Mend {
-                            mended.push(request.place.stored.clone());
-                        }
-                        await_commit(Waiter { answer, has_unseen }, true, request.flush);
-                    }
-                    Err(error) => drop(answer.send(Err(error))),
-                },
-                Op::MergeMany { requests, outcome, answer } => {
-                    let _ = outcome.send(self.merge_many(&mut loaded, &requests));
-                    await_commit(answer.into(), true, false);
-                }
-                Op::ClientWrite { write, claim, early, done } => {
-                    match self.apply_client_write(&mut loaded, &mut hints, &write, &claim) {
-                        Ok(coordinated) => {
-                            versioned.push((early, Ok(coordinated)));
-                            await_commit(done.into(), true, write.request.flush);
-                        }
-                        Err(error) => drop(early.send(Err(error))),
-                    }
-                }
-                Op::AddToRegister { request, phase, early, done } => {
-                    let result = self.add_to_register(&mut loaded, &request, phase);
-                    if matches!(result, Ok(Some(_))) {
-                        await_commit(done.into(), true, request.flush);
-                    }
-                    added.push((early, result));
-                }
-                Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut loaded, &request, dot) {
-                    Ok(result) => {
-                        let _ = vote.send(result);
-                        await_commit(answer.into(), true, request.flush);
-                    }
-                    Err(error) => drop(answer.send(Err(error))),
-                },
-            }
+            self.apply(&mut draft, op);
+
             if let Some(stored) = indexed_key {
-                entries += loaded.get(&stored).map_or(0, |entry| entry.estimate_entries(&stored, &indexes));
+                entries += draft.loaded.get(&stored).map_or(0, |entry| entry.estimate_entries(&stored, &indexes));
             }
             if entries >= ENTRIES_PER_JOB || *self.loaded_bytes.get_mut() >= MAX_LOADED_BYTES {
                 break;
             }
         }
-        self.replies.send(versioned);
-        self.replies.send(added);
+
+        self.finish_draft(draft)
+    }
+
+    /// Executes one operation in memory. Its caller gets an error at once, or else waits for the commit.
+    fn apply(&mut self, draft: &mut Draft, op: Op) {
+        match op {
+            Op::Read { place, answer } => {
+                // The reader may have stopped waiting.
+                let _ = answer.send(self.read_to_send(&place));
+            }
+            Op::Run(job) => job(self),
+            Op::Stop => {}
+            Op::Flush { answer } => match self.check_writable() {
+                Ok(()) => {
+                    draft.always_flushes = true;
+                    draft.await_commit(answer.into(), true, true);
+                }
+                Err(error) => drop(answer.send(Err(error))),
+            },
+            Op::Hint(op) => {
+                let (retains, flush) = op.durability_needs();
+                if let Some(answer) = self.apply_hint_op(&mut draft.hints, op) {
+                    draft.await_commit(answer.into(), retains, flush);
+                }
+            }
+            Op::Merge { request, answer } => match self.merge(&mut draft.loaded, &request) {
+                Ok(has_unseen) => {
+                    if request.cause == MergeCause::Mend {
+                        draft.mended.push(request.place.stored.clone());
+                    }
+                    draft.await_commit(Waiter { answer, has_unseen }, true, request.flush);
+                }
+                Err(error) => drop(answer.send(Err(error))),
+            },
+            Op::MergeMany { requests, outcome, answer } => {
+                let _ = outcome.send(self.merge_many(&mut draft.loaded, &requests));
+                draft.await_commit(answer.into(), true, false);
+            }
+            Op::ClientWrite { write, claim, early, done } => {
+                match self.apply_client_write(&mut draft.loaded, &mut draft.hints, &write, &claim) {
+                    Ok(coordinated) => {
+                        draft.versioned.push((early, Ok(coordinated)));
+                        draft.await_commit(done.into(), true, write.request.flush);
+                    }
+                    Err(error) => drop(early.send(Err(error))),
+                }
+            }
+            Op::AddToRegister { request, phase, early, done } => {
+                let result = self.add_to_register(&mut draft.loaded, &request, phase);
+                if matches!(result, Ok(Some(_))) {
+                    draft.await_commit(done.into(), true, request.flush);
+                }
+                draft.added.push((early, result));
+            }
+            Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut draft.loaded, &request, dot) {
+                Ok(result) => {
+                    let _ = vote.send(result);
+                    draft.await_commit(answer.into(), true, request.flush);
+                }
+                Err(error) => drop(answer.send(Err(error))),
+            },
+        }
+    }
+
+    /// Releases the new versions for replication, and builds the batch.
+    fn finish_draft(&self, draft: Draft) -> Prepared {
+        let Draft { loaded, hints, waiting, mended, always_flushes, .. } = draft;
+        self.replies.send(draft.versioned);
+        self.replies.send(draft.added);
+
         let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
         let changes = self.observers.reports(changed.clone().map(|(stored, entry)| (stored, &entry.object)));
-        // A batch that no caller waits for is not committed.
-        let changed = changed.map(|(stored, _)| stored).filter(|_| !waiting.is_empty());
+
         let mut batch = Batch::new();
-        let logged = self.change_logs.append(changed, || self.env.clock.wall(), &mut batch);
+        // A batch that no caller waits for is not committed.
+        let logged = if waiting.is_empty() {
+            Appended::default()
+        } else {
+            self.change_logs.append(changed.map(|(stored, _)| stored), || self.env.clock.wall(), &mut batch)
+        };
         let mut batch = self.batch_of(loaded, batch);
         hints.write(&mut batch);
-        let durability = match (data, flush) {
+
+        let durability = match (draft.has_data, draft.must_flush) {
             (false, _) => Durability::Os,
             (true, true) => Durability::Flush,
             (true, false) => self.durability,
@@ -391,11 +423,12 @@ impl Shard {
     }
 
     /// Commits a prepared batch. Returns a simulated disk delay and the replies to send after it.
-    pub(super) fn commit(&self, prepared: Prepared) -> (std::time::Duration, CommitReplies) {
+    pub(super) fn commit(&self, prepared: Prepared) -> (Duration, CommitReplies) {
         let Prepared { batch, durability, always_flushes, waiting, mended, hints, changes, logged } = prepared;
         if waiting.is_empty() {
-            return (std::time::Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
+            return (Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
         }
+
         self.metrics.replica.commits.inc();
         self.metrics.replica.commit_objects.observe(waiting.len() as f64);
         let nothing_new = batch.is_empty();
@@ -409,31 +442,29 @@ impl Shard {
             Durability::Flush => self.identity.advance_progress_with(|| self.commit_batch(batch, durability)),
             Durability::Os => self.identity.advance_progress().and_then(|()| self.commit_batch(batch, durability)),
         };
-        match committed {
-            Ok((committed, role)) => {
-                let replica = &self.metrics.replica;
-                let now = self.env.clock.now();
-                replica.commit_seconds.observe(now.since(began).as_secs_f64());
-                if !nothing_new {
-                    let simulated = committed.stall + self.storage.simulated_flush_time();
-                    self.health.commit_latency.lock().record(now, now.since(began) + simulated);
-                }
-                if durability == Durability::Flush && role == CommitRole::Leader {
-                    replica.flushes.inc();
-                }
-                if !mended.is_empty() {
-                    self.health.release(&mended);
-                }
-                self.hints_committed(hints);
-                changes.send();
-                logged.publish(&self.env.buggify);
-                (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
-            }
-            Err(error) => {
-                self.enter_read_only(&error);
-                (std::time::Duration::ZERO, CommitReplies { waiting, result: Err(ReplicaError::from_commit(&error)) })
-            }
+        let (committed, role) = match committed {
+            Ok(committed) => committed,
+            Err(error) => return (Duration::ZERO, CommitReplies { waiting, result: Err(self.commit_failed(&error)) }),
+        };
+
+        let replica = &self.metrics.replica;
+        let now = self.env.clock.now();
+        replica.commit_seconds.observe(now.since(began).as_secs_f64());
+        if !nothing_new {
+            let simulated = committed.stall + self.storage.simulated_flush_time();
+            self.health.commit_latency.lock().record(now, now.since(began) + simulated);
         }
+        if durability == Durability::Flush && role == CommitRole::Leader {
+            replica.flushes.inc();
+        }
+
+        if !mended.is_empty() {
+            self.health.release(&mended);
+        }
+        self.hints_committed(hints);
+        changes.send();
+        logged.publish(&self.env.buggify);
+        (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
     }
 
     /// Commits a batch, together with those of other threads if it is small and needs a flush.
@@ -465,7 +496,12 @@ impl Shard {
 
     pub(super) fn commit_failed(&self, failed: &StorageError) -> ReplicaError {
         self.enter_read_only(failed);
-        ReplicaError::from_commit(failed)
+        ReplicaError::ReadOnly(failed.to_string())
+    }
+
+    /// Commits a job's own batch. A failure makes the store read-only.
+    pub(super) fn commit_now(&self, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
+        self.storage.commit(batch, durability).map(drop).map_err(|error| self.commit_failed(&error))
     }
 
     /// Reads a record, and quarantines the key if the read fails.
@@ -534,12 +570,19 @@ impl Shard {
     /// Loads a quarantined key's object if it is readable after all, or else an empty object. The error may have been
     /// transient, and this may be the only copy of an acknowledged write.
     fn load_for_recovery(&self, place: &Place) -> Result<Loaded, ReplicaError> {
+        let indexes = self.indexes.load();
+        if indexes.covers(&place.stored) {
+            // The key's entries may be missing too.
+            indexes.recount(self, place.partition)?;
+        }
+
         let entry = self.storage.get(Keyspace::Index, &place.stored);
         let indexed = entry.as_ref().ok().and_then(Option::as_ref).and_then(|entry| index_digest(entry));
         let record = self.storage.get(Keyspace::Objects, &place.stored);
         if matches!((&entry, &record), (Ok(None), Ok(None))) {
             return Ok(Loaded::default());
         }
+
         let found = match record.ok().flatten().and_then(|record| Loaded::decode(&place.stored, record).ok()) {
             Some(found) if indexed.is_none() || indexed == found.stored => return Ok(found),
             // If index and record disagree, the leaf could reflect either, so rebuild it.
@@ -585,10 +628,7 @@ impl Shard {
             return Ok(());
         }
         self.metrics.replica.rollback_proofs.inc();
-        self.roll_back().map_err(|failed| {
-            self.enter_read_only(&failed);
-            ReplicaError::from_commit(&failed)
-        })
+        self.roll_back().map_err(|failed| self.commit_failed(&failed))
     }
 
     /// Marks all partitions as rolled back, has the secondary indexes rebuilt, and starts a new incarnation.
@@ -613,41 +653,36 @@ impl Shard {
         let incoming =
             decode_object(request.record.clone()).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
         let (incoming, whole) = self.filter_incoming(place, request.epoch, request.cause, incoming)?;
+
         let is_recovery = request.cause == MergeCause::Mend;
-        let first = is_recovery && !loaded.contains_key(&place.stored);
-        if first {
-            let indexes = self.indexes.load();
-            if indexes.covers(&place.stored) {
-                // The key's entries may be missing too.
-                indexes.recount(self, place.partition)?;
-            }
+        let entry = if is_recovery && !loaded.contains_key(&place.stored) {
             let found = self.load_for_recovery(place)?;
             // Check before exposing the object to the rest of the batch, so that a failure leaves the key quarantined.
             self.check_rollback(place, &found.object, incoming.context())?;
-            loaded.insert(place.stored.clone(), found);
-        }
-        let entry = self.load(loaded, place)?;
-        if !first {
+            loaded.entry(place.stored.clone()).or_insert(found)
+        } else {
+            let entry = self.load(loaded, place)?;
             self.check_rollback(place, &entry.object, incoming.context())?;
-        }
+            entry
+        };
         if !self.health.disk_space().admits(&entry.object, &incoming, request.cause) {
             return Err(self.reject_for_disk_space());
         }
+
         self.conflicts.record(&place.stored, &entry.object, &incoming, || self.env.clock.now());
         self.leads.record(&place.stored, &entry.object, &incoming);
         let merged = entry.object.merge(&incoming, &request.rules);
         self.count_dot_collisions(place.partition, &merged);
+
         if is_recovery && entry.object.is_empty() {
-            let partition = place.partition;
-            let class = request.class;
-            let leaf = place.leaf;
-            entry.dirty = Some(Dirty { record: None, partition, class, leaf });
+            entry.set_deleted(place, request.class);
         } else if merged.changed || (is_recovery && entry.dirty.is_none()) {
             let record =
                 if whole && entry.object == incoming { request.record.clone() } else { encode_object(&entry.object) };
             self.charge_space(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
+
         Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.identity.clock().time().estimate()))
     }
 
@@ -678,6 +713,7 @@ impl Shard {
         let mut changes = Changes::new(self, batch);
         let now = self.env.clock.now();
         let indexes = self.indexes.load();
+
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
@@ -687,12 +723,14 @@ impl Shard {
                 let new_bytes = record.as_ref().map_or(0, |(record, _)| record.len());
                 changes.batch.report_replaced_record(&stored, old.len(), new_bytes);
             }
+
             if entry.unknown {
                 changes.doubt_leaves(partition, &stored);
             }
             if let Some((digest, hour)) = entry.stored {
                 changes.add_to_leaf(partition, &stored, Element::new(&stored, leaf, &digest, hour).negated());
             }
+
             match record {
                 Some((record, digest)) => {
                     let hour = hour_of(entry.object.horizon());
@@ -729,9 +767,7 @@ impl Loaded {
     pub(super) fn put(&mut self, object: Object, place: &Place, class: u16) -> usize {
         self.object = object;
         if self.object.is_empty() {
-            let partition = place.partition;
-            let leaf = place.leaf;
-            self.dirty = Some(Dirty { record: None, partition, class, leaf });
+            self.set_deleted(place, class);
             0
         } else {
             let record = encode_object(&self.object);
@@ -751,6 +787,10 @@ impl Loaded {
         records.map(|record| indexes.estimate_entries(stored, record)).sum()
     }
 
+    fn set_deleted(&mut self, place: &Place, class: u16) {
+        self.dirty = Some(Dirty { record: None, partition: place.partition, class, leaf: place.leaf });
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         self.dirty.is_some()
     }
@@ -766,10 +806,4 @@ pub(super) struct CommitReplies {
     waiting: Vec<Waiter>,
     /// Whether the commit was flushed.
     result: Result<bool, ReplicaError>,
-}
-
-impl ReplicaError {
-    pub(super) fn from_commit(failed: &StorageError) -> Self {
-        Self::ReadOnly(failed.to_string())
-    }
 }

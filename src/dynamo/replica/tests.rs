@@ -98,7 +98,7 @@ pub(super) fn start_with_large_hint_limit(disk: &MemoryDisk) -> TestReplica {
 
 pub(super) fn place(key: &str) -> Place {
     let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_owned()).unwrap());
-    Place::of(crate::protocol::ring::Grid::new(8).unwrap(), &id, 0)
+    Place::of(Grid::new(8).unwrap(), &id, 0)
 }
 
 impl TestReplica {
@@ -199,8 +199,7 @@ async fn clean_shutdown_marker_is_durably_removed_on_open() {
 
 #[tokio::test]
 async fn reads_and_writes_wait_for_the_startup_check() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     node.replica.identity().block_writes(WriteBlockReason::Starting);
     assert_eq!(node.mint(node.request("k", "v")).await.unwrap_err(), ReplicaError::Barred(WriteBlockReason::Starting));
     assert_eq!(node.replica.read(place("k")).await, Err(ReplicaError::Syncing), "reads are blocked too");
@@ -311,7 +310,7 @@ pub(super) async fn lose_index_and_leaf(node: &TestReplica, key: &str, value: &s
     let index = storage.get(Keyspace::Index, &stored).unwrap().unwrap();
     let leaves = node.replica.upkeep().leaves(place(key).partition).await.unwrap();
     node.put(key, value).await;
-    let mut batch = crate::platform::storage::Batch::new();
+    let mut batch = Batch::new();
     batch.put(Keyspace::Index, stored, index);
     for (leaf, _) in node.replica.upkeep().leaves(place(key).partition).await.unwrap() {
         batch.put(Keyspace::Merkle, leaf, vec![0; 16]);
@@ -329,7 +328,7 @@ async fn scrub_rebuilds_a_mismatched_index_entry_from_the_record() {
     let before = node.put("k", "old").await;
     lose_index_and_leaf(&node, "k", "new").await;
     let written = node.object("k").await.unwrap();
-    let grid = crate::protocol::ring::Grid::new(8).unwrap();
+    let grid = Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong.len(), 2, "the entry and its leaf");
     let partition = place("k").partition;
     let scrubbed = node.replica.upkeep().scrub(partition, Bytes::new()).await.unwrap();
@@ -377,13 +376,13 @@ async fn only_a_readable_wrong_leaf_triggers_new_actor_and_anti_entropy() {
     assert_eq!(node.replica.upkeep().recompute(partition, leaves.clone()).await, Ok(1));
     assert!(node.replica.hints().marked().is_empty());
     assert_eq!(node.put("k", "v").await.dot.actor, before.dot.actor);
-    let mut batch = crate::platform::storage::Batch::new();
+    let mut batch = Batch::new();
     leaves.iter().for_each(|leaf| batch.put(Keyspace::Merkle, leaf.clone(), vec![7; 16]));
     node.replica.storage().commit(batch, Durability::Flush).unwrap();
     assert_eq!(node.replica.upkeep().recompute(partition, leaves).await, Ok(1));
     assert!(node.replica.hints().marked().contains_key(&partition));
     assert_ne!(node.put("k", "v").await.dot.actor, before.dot.actor, "dots may be forgotten");
-    assert_eq!(audit(&**node.replica.storage(), crate::protocol::ring::Grid::new(8).unwrap()).unwrap().wrong, [""; 0]);
+    assert_eq!(audit(&**node.replica.storage(), Grid::new(8).unwrap()).unwrap().wrong, [""; 0]);
 }
 
 #[tokio::test]
@@ -401,7 +400,7 @@ async fn recovery_keeps_a_decodable_record_despite_a_stale_index() {
     disk.kill();
     let node = start_replica(&disk);
     node.replica.upkeep().complete_census(place("k").partition, upkeep::leaves::no_rest).await.unwrap();
-    let grid = crate::protocol::ring::Grid::new(8).unwrap();
+    let grid = Grid::new(8).unwrap();
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
 }
 
@@ -419,7 +418,10 @@ async fn unsynced_partition_rejects_quorum_reads_and_client_writes() {
     assert!(next.replica.read_for_recovery(place("k")).await.is_ok(), "recovery reads are still served");
     next.merge("k", &written.object, MergeCause::Written).await.unwrap();
     let resync_token = next.replica.health().resync_token(partition).unwrap();
-    assert!(!next.replica.recovery().mark_synced(partition, resync_token + 1).await.unwrap(), "the resync token does not match");
+    assert!(
+        !next.replica.recovery().mark_synced(partition, resync_token + 1).await.unwrap(),
+        "the resync token does not match"
+    );
     assert_eq!(next.replica.read(place("k")).await, Err(ReplicaError::Syncing));
     assert!(next.replica.recovery().mark_synced(partition, resync_token).await.unwrap());
     assert_eq!(next.object("k").await, Some(written.object));
@@ -471,8 +473,7 @@ fn unseen_write_by_same_actor(last: &VersionedWrite) -> Object {
 
 #[tokio::test]
 async fn merged_object_with_an_unknown_own_dot_proves_a_rollback() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let incarnation = node.replica.identity().incarnation();
     let foreign = unseen_write_by_same_actor(&node.put("k", "v").await);
     node.merge("k", &foreign, MergeCause::Written).await.unwrap();
@@ -505,8 +506,7 @@ async fn unknown_own_dot_after_a_crash_does_not_prove_a_rollback() {
 
 #[tokio::test]
 async fn idempotent_retry_returns_the_original_dot() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let keyed = |value: &str, fingerprint: u8| {
         let mut request = node.request("k", value);
         request.write.request = Some((RequestId([1; 16]), Fingerprint([fingerprint; 16])));
@@ -522,8 +522,7 @@ async fn idempotent_retry_returns_the_original_dot() {
 /// An idle object keeps old request IDs, so the lookup must check their age.
 #[tokio::test]
 async fn retry_after_the_idempotency_window_is_a_new_write() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     for (key, seconds, replayed) in [("within", 540, true), ("after", 660, false)] {
         let mut request = node.request(key, "v");
         request.write.request = Some((RequestId([1; 16]), Fingerprint([1; 16])));
@@ -542,8 +541,7 @@ async fn retry_after_the_idempotency_window_is_a_new_write() {
 
 #[tokio::test]
 async fn limits_apply_to_client_writes_but_not_merges() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let few = |value: &str| ClientWriteRequest { max_siblings: 2, ..node.request("k", value) };
     for value in ["1", "2"] {
         assert_eq!(node.mint(few(value)).await.unwrap().1, Ok(true));
@@ -560,8 +558,7 @@ async fn limits_apply_to_client_writes_but_not_merges() {
 
 #[tokio::test]
 async fn write_past_its_deadline_is_rejected() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let late = ClientWriteRequest { deadline: node.env.clock.now(), ..node.request("k", "v") };
     assert_eq!(node.mint(late).await.unwrap_err(), ReplicaError::TooLate);
     assert_eq!(node.object("k").await, None);
@@ -616,8 +613,7 @@ async fn paging_covers_a_partition_and_reports_unreadable_keys() {
 
 #[tokio::test]
 async fn stored_merkle_leaves_match_the_records() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     for round in 0..3 {
         for n in 0..50 {
             node.put(&format!("k{n}"), &format!("v{round}")).await;
@@ -628,7 +624,7 @@ async fn stored_merkle_leaves_match_the_records() {
     for entry in storage.scan(Keyspace::Objects, Bound::Unbounded, Bound::Unbounded) {
         let (stored, record) = entry.unwrap();
         let (id, generation) = name_of(&stored).unwrap();
-        let place = Place::of(crate::protocol::ring::Grid::new(8).unwrap(), &id, generation);
+        let place = Place::of(Grid::new(8).unwrap(), &id, generation);
         assert_eq!(place.stored, stored);
         let digest = crate::protocol::causality::digest_of_record(&record);
         assert_eq!(index::index_digest(&storage.get(Keyspace::Index, &stored).unwrap().unwrap()).unwrap().0, digest);
@@ -636,7 +632,7 @@ async fn stored_merkle_leaves_match_the_records() {
         *leaf = leaf.wrapping_add(crate::protocol::merkle::leaf_element(&stored, &digest));
     }
     assert_eq!(wanted.values().filter(|sum| **sum != 0).count(), wanted.len());
-    for entry in storage.scan(Keyspace::Merkle, Bound::Unbounded, Bound::Excluded(census::ROWS)) {
+    for entry in storage.scan(Keyspace::Merkle, Bound::Unbounded, Bound::Excluded(upkeep::census::ROWS)) {
         let (leaf, sum) = entry.unwrap();
         assert_eq!(wanted.remove(&leaf), Some(u128::from_le_bytes(sum[..].try_into().unwrap())));
     }
@@ -652,7 +648,7 @@ async fn page_omits_exactly_the_objects_in_the_inventory() {
     for n in 0..60 {
         source.put(&format!("k{n}"), "v").await;
     }
-    let grid = crate::protocol::ring::Grid::new(8).unwrap();
+    let grid = Grid::new(8).unwrap();
     let mut sent = 0;
     for partition in grid.partitions() {
         let all = source.replica.recovery().page(partition, Bytes::new(), 1 << 20, Inventory::default()).await.unwrap();

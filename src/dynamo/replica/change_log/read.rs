@@ -41,7 +41,7 @@ impl Replica {
         };
         // An uncommitted record hides the later ones, whose writes may have been acknowledged.
         let waits = request.wants_all_commits && !self.inner.buggify.injects(Bug::PageIgnoresHiddenRecords);
-        let hidden_until = log.state.lock().pending.back().filter(|_| waits).map(|record| record.end.offset);
+        let hidden_until = if waits { log.state.lock().pending.back().map(|record| record.end.offset) } else { None };
         // A batch that was prepared before the feed began has no record, so the initial scan must see it.
         if request.start() != LogStart::After || hidden_until.is_some() {
             self.wait_for_prepared_commits().await?;
@@ -102,7 +102,7 @@ impl Replica {
             let request = ReadLog { max_entries: MAX_GROWTH_KEYS, ..ReadLog::default() };
             let at_head = LogPage { end: head, head: head.offset, ..LogPage::default() };
             let page = read_entries(StoredLog { storage, feed }, offset, &request, at_head).ok();
-            page.filter(|_| log.state.lock().trimmed.offset <= offset)
+            if log.state.lock().trimmed.offset <= offset { page } else { None }
         });
         let LogPage { entries, end, .. } = page.await.ok()??;
         Some(LogGrowth {

@@ -24,7 +24,10 @@ pub(super) fn key_of(feed: FeedId, offset: u64) -> Vec<u8> {
 }
 
 fn parse_key(key: &[u8]) -> Result<(FeedId, u64), StorageError> {
-    let mut rest = key.strip_prefix(meta_keys::CHANGE_LOGS).filter(|_| key.len() == KEY_LEN).ok_or_else(malformed)?;
+    let mut rest = key.strip_prefix(meta_keys::CHANGE_LOGS).ok_or_else(malformed)?;
+    if key.len() != KEY_LEN {
+        return Err(malformed());
+    }
     Ok((FeedId { bucket_id: rest.get_u64(), generation: rest.get_u64() }, rest.get_u64()))
 }
 
@@ -77,8 +80,10 @@ impl Record {
 
     fn decode(key: &[u8], mut value: Bytes) -> Result<Self, StorageError> {
         let (_, offset) = parse_key(key)?;
-        let start = offset.checked_sub((KEY_LEN + value.len()) as u64).filter(|_| value.len() > HEADER_LEN);
-        let start = start.ok_or_else(malformed)?;
+        let start = offset.checked_sub((KEY_LEN + value.len()) as u64).ok_or_else(malformed)?;
+        if value.len() <= HEADER_LEN {
+            return Err(malformed());
+        }
         Ok(Self { start, end: LogPosition { offset, time: value.get_u64() }, layout: value.get_u64(), keys: value })
     }
 

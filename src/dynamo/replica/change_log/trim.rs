@@ -7,7 +7,7 @@ use tracing::warn;
 use super::ChangeLog;
 use super::record::{StoredLog, encode_trimmed, key_of};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
 use crate::protocol::types::{PartitionId, Wall};
 
@@ -24,7 +24,8 @@ impl Upkeep<'_> {
             let shard = PartitionId(log.feed.bucket_id as u32);
             loop {
                 let log = Arc::clone(&log);
-                let more = self.replica.run(shard, move |shard| shard.trim_log(&log, oldest, max_bytes)).await.flatten();
+                let more =
+                    self.replica.run(shard, move |shard| shard.trim_log(&log, oldest, max_bytes)).await.flatten();
                 if more != Ok(true) {
                     failure = failure.or(more.err());
                     break;
@@ -74,7 +75,7 @@ impl Shard {
         }
         // Readers check this after their scan.
         log.state.lock().trimmed = trimmed;
-        self.commit_log_batch(batch, Durability::Os)?;
+        self.commit_now(batch, Durability::Os)?;
         if is_gone {
             self.change_logs.all.lock().remove(&log.feed);
         }

@@ -48,8 +48,7 @@ impl TestReplica {
 
 #[tokio::test]
 async fn hints_for_a_key_merge_and_ack_removes_only_the_sent_revision() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let written = node.put("k", "v").await.digest;
     node.replica.store_reference_hints(place("k"), written, vec![A, B]).await.unwrap();
     let [(stored, first)] = &node.all_hints(A).await[..] else { panic!("one hint") };
@@ -76,8 +75,7 @@ async fn hints_for_a_key_merge_and_ack_removes_only_the_sent_revision() {
 
 #[tokio::test]
 async fn hint_operations_in_one_batch_apply_in_order() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     let revision = Digest([1; 16]);
     let (left, ended, again) = tokio::join!(
         node.replica.store_reference_hints(place("k"), revision, vec![A]),
@@ -194,6 +192,10 @@ impl TestReplica {
         }
     }
 
+    async fn keep(&self, key: &str, owner: StoreId, record: Bytes) -> Result<bool, ReplicaError> {
+        self.replica.store_value_hint(self.hint_request(key, owner, &record)).await
+    }
+
     /// Coordinates a write as a fallback for `A`.
     async fn put_as_fallback(&self, key: &str, value: &str) -> VersionedWrite {
         let request = ClientWriteRequest { stands_for: Some(A), ..self.request(key, value) };
@@ -220,11 +222,7 @@ fn record(actor: u64, bytes: usize) -> Bytes {
 async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
-    assert_eq!(
-        node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await,
-        Ok(true),
-        "as durable as any write"
-    );
+    assert_eq!(node.keep("k", A, record(1, 3)).await, Ok(true), "as durable as any write");
     assert_eq!(disk.unsynced(), 0);
     let [(_, first)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert!(first.owed && first.kept.as_ref().is_some_and(|kept| kept.record == record(1, 3) && kept.epoch == 4));
@@ -237,9 +235,9 @@ async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
     let [(_, second)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert_eq!((second.kept.as_ref().unwrap().epoch, second.since), (2, first.since));
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 2);
-    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.keep("k", A, record(1, 3)).await.unwrap();
     assert_eq!(node.all_hints(A).await, [(place("k").stored, second.clone())], "a duplicate changes nothing");
-    node.replica.store_value_hint(node.hint_request("k", B, &record(3, 3))).await.unwrap();
+    node.keep("k", B, record(3, 3)).await.unwrap();
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 3, "hints for all targets are merged");
     assert_eq!(
         (node.hinted_object("other").await, node.object("k").await),
@@ -265,18 +263,11 @@ async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
 
 #[tokio::test]
 async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
-    let disk = disk();
-    let node = start_replica(&disk);
+    let node = start_replica(&disk());
     // The limit is 300 bytes.
-    assert_eq!(node.replica.store_value_hint(node.hint_request("k", A, &record(1, 10))).await, Ok(true));
-    assert_eq!(
-        node.replica.store_value_hint(node.hint_request("other", A, &record(1, 300))).await,
-        Err(ReplicaError::HintsFull)
-    );
-    assert_eq!(
-        node.replica.store_value_hint(node.hint_request("k", A, &record(2, 300))).await,
-        Err(ReplicaError::HintsFull)
-    );
+    assert_eq!(node.keep("k", A, record(1, 10)).await, Ok(true));
+    assert_eq!(node.keep("other", A, record(1, 300)).await, Err(ReplicaError::HintsFull));
+    assert_eq!(node.keep("k", A, record(2, 300)).await, Err(ReplicaError::HintsFull));
     let request = ClientWriteRequest { stands_for: Some(A), ..node.request("k", &"v".repeat(300)) };
     assert_eq!(node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(), ReplicaError::HintsFull);
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 1);
@@ -286,7 +277,7 @@ async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
     assert!(node.replica.hints().marked().is_empty());
     let total = node.replica.hints().total().1;
     assert!(total < 200 && !node.replica.hints().is_full(), "the largest object, of 100 bytes, fits beside {total}");
-    assert_eq!(node.replica.store_value_hint(node.hint_request("k", A, &record(2, 90))).await, Ok(true));
+    assert_eq!(node.keep("k", A, record(2, 90)).await, Ok(true));
     let total = node.replica.hints().total().1;
     assert!((201..300).contains(&total) && node.replica.hints().is_full(), "it does not fit beside {total}");
     let damaged = node.replica.store_value_hint(node.hint_request("k", A, &Bytes::from_static(b"x"))).await;
@@ -343,9 +334,9 @@ async fn with_unreadable(disk: &MemoryDisk) -> (TestReplica, [String; 3]) {
     let newer = keys.into_iter().find(|key| place(key).partition == place(&good).partition && *key != good).unwrap();
     assert!(place(&bad).partition < place(&good).partition);
     for key in [&bad, &good] {
-        node.replica.store_value_hint(node.hint_request(key, A, &record(1, 3))).await.unwrap();
+        node.keep(key, A, record(1, 3)).await.unwrap();
     }
-    node.replica.store_value_hint(node.hint_request(&good, B, &record(1, 3))).await.unwrap();
+    node.keep(&good, B, record(1, 3)).await.unwrap();
     let mut batch = Batch::new();
     batch.put(Keyspace::Hints, hint_key(A, &place(&newer).stored), vec![2, 1, 0]);
     node.replica.storage().commit(batch, Durability::Flush).unwrap();
@@ -360,7 +351,7 @@ async fn unreadable_hint_is_never_overwritten() {
     let dropped = |node: &TestReplica| node.replica.inner.metrics.hints.dropped(HintDropReason::Unreadable).get();
     for key in [&bad, &newer] {
         let unreadable = Err(ReplicaError::HintUnreadable);
-        assert_eq!(node.replica.store_value_hint(node.hint_request(key, A, &record(2, 3))).await, unreadable);
+        assert_eq!(node.keep(key, A, record(2, 3)).await, unreadable);
         let request = ClientWriteRequest { stands_for: Some(A), ..node.request(key, "v") };
         assert_eq!(
             node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(),
@@ -432,8 +423,7 @@ async fn unreadable_hints_at_startup_are_counted_and_do_not_hide_others() {
 /// A sync point must wait for earlier writes even if their hints change target.
 #[tokio::test]
 async fn redirected_hint_keeps_its_creation_time() {
-    let disk = disk();
-    let node = start_with_large_hint_limit(&disk);
+    let node = start_with_large_hint_limit(&disk());
     let long_ago = Wall(7_000);
     let stats = node.replica.hints();
     let written = node.put("k", "v").await.digest;
@@ -444,7 +434,7 @@ async fn redirected_hint_keeps_its_creation_time() {
     let passed_on = |key: &str| ValueHintRequest { since: Some(long_ago), ..node.hint_request(key, A, &record(1, 3)) };
     node.replica.store_value_hint(passed_on("l")).await.unwrap();
     assert_eq!(stats.count_created_until(A, long_ago), 2);
-    node.replica.store_value_hint(node.hint_request("m", A, &record(1, 3))).await.unwrap();
+    node.keep("m", A, record(1, 3)).await.unwrap();
     assert_eq!(stats.count_created_until(A, long_ago), 2);
     node.replica.store_value_hint(passed_on("m")).await.unwrap();
     assert_eq!(stats.count_created_until(A, long_ago), 3, "an identical existing hint is backdated too");
@@ -453,14 +443,13 @@ async fn redirected_hint_keeps_its_creation_time() {
 
 #[tokio::test]
 async fn dot_clashes_are_counted_within_and_between_hints() {
-    let disk = disk();
-    let node = start_with_large_hint_limit(&disk);
+    let node = start_with_large_hint_limit(&disk());
     let clashes = || node.replica.inner.metrics.replica.dot_clashes.get();
-    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.keep("k", A, record(1, 3)).await.unwrap();
     assert_eq!(clashes(), 0);
-    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 4))).await.unwrap();
+    node.keep("k", A, record(1, 4)).await.unwrap();
     assert_eq!(clashes(), 1, "in one record");
-    node.replica.store_value_hint(node.hint_request("k", B, &record(1, 5))).await.unwrap();
+    node.keep("k", B, record(1, 5)).await.unwrap();
     assert_eq!(clashes(), 1);
     assert!(node.hinted_object("k").await.is_some());
     assert_eq!(clashes(), 2, "between two");
@@ -472,12 +461,12 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
-    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.keep("k", A, record(1, 3)).await.unwrap();
     assert_eq!(node.replica.gc().drain(partition, Epoch(4)).await, Ok(true), "read under its epoch");
     assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(false));
-    let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
+    let older = node.keep("k", B, record(2, 3)).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
-    let onto = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
+    let onto = node.keep("k", A, record(2, 3)).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "{onto:?}");
     let minted = node.put_as_fallback("k", "w").await;
     assert_eq!(minted.epoch, Epoch(4), "the write inherits the hint's epoch");
@@ -490,7 +479,7 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(true), "it was handed off");
     assert_eq!(node.put_as_fallback("k", "x").await.epoch, Epoch(5), "a new hint uses the drained epoch");
     assert_eq!(node.replica.gc().drain(partition, Epoch(5)).await, Ok(true));
-    let older = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
+    let older = node.keep("k", A, record(2, 3)).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "after a crash too: {older:?}");
 }
 
@@ -501,23 +490,16 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
-    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.keep("k", A, record(1, 3)).await.unwrap();
     node.replica.recovery().roll_back().await.unwrap();
     let mint = async |node: &TestReplica| {
         let request = ClientWriteRequest { stands_for: Some(A), ..node.request("l", "v") };
         node.mint(request).await.map(|(coordinated, _)| coordinated)
     };
-    assert_eq!(
-        node.replica.store_value_hint(node.hint_request("l", A, &record(1, 3))).await,
-        Err(ReplicaError::Syncing)
-    );
+    assert_eq!(node.keep("l", A, record(1, 3)).await, Err(ReplicaError::Syncing));
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
-    assert_eq!(
-        node.replica.store_value_hint(node.hint_request("l", A, &record(1, 3))).await,
-        Err(ReplicaError::Syncing),
-        "it is remembered"
-    );
+    assert_eq!(node.keep("l", A, record(1, 3)).await, Err(ReplicaError::Syncing), "it is remembered");
     assert!(mint(&node).await.is_err());
     node.replica.gc().record_peer_epochs(partition, Epoch(5), Epoch(6)).await.unwrap();
     let resync_token = node.replica.health().resync_token(partition).unwrap();
@@ -547,7 +529,7 @@ async fn fallback_persists_the_sealed_epoch_reported_by_the_sender() {
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(node.replica.gc().highest_known_sealed(partition), Epoch(8));
-    let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
+    let older = node.keep("k", B, record(2, 3)).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
     assert_eq!(node.replica.gc().sealed(partition), Epoch::FIRST, "it has sealed nothing itself");
 }

@@ -12,6 +12,7 @@ use crate::dynamo::replica::secondary::job_len;
 use crate::dynamo::replica::shard::{Loaded, Op, Shard};
 use crate::dynamo::replica::upkeep::scan::Limit;
 use crate::dynamo::replica::{MergeRequest, Recovery, ReplicaError};
+use crate::platform::env::Deadline;
 use crate::platform::storage::Keyspace;
 
 pub(in crate::dynamo::replica) const KEYS_PER_JOB: usize = 1024;
@@ -28,11 +29,9 @@ pub(in crate::dynamo::replica) type BulkResult = Result<Quarantined, ReplicaErro
 impl Recovery<'_> {
     /// Lets compaction catch up before the next page. Bulk merges can outrun it, and the store would then stop all writes.
     pub(crate) async fn wait_for_compaction(self) {
-        let until = self.replica.inner.clock.now() + MAX_COMPACTION_WAIT;
-        let is_behind = || self.replica.inner.storage.maintenance().is_some_and(|store| store.is_compaction_behind());
-        while is_behind() && self.replica.inner.clock.now() < until {
-            self.replica.inner.clock.sleep(COMPACTION_POLL_INTERVAL).await;
-        }
+        let inner = &self.replica.inner;
+        let has_caught_up = || !inner.storage.maintenance().is_some_and(|store| store.is_compaction_behind());
+        Deadline::after(&*inner.clock, MAX_COMPACTION_WAIT).wait_until(COMPACTION_POLL_INTERVAL, has_caught_up).await;
     }
 
     /// Merges objects, which should be in the order of their storage keys. Waits while the storage queue is full. After an
@@ -53,7 +52,10 @@ impl Recovery<'_> {
                 self.replica.inject_overload()?;
                 let (outcome, merged) = oneshot::channel();
                 let (answer, committed) = oneshot::channel();
-                self.replica.send(requests[0].place.partition, Op::MergeMany { requests: requests.to_vec(), outcome, answer })?;
+                self.replica.send(
+                    requests[0].place.partition,
+                    Op::MergeMany { requests: requests.to_vec(), outcome, answer },
+                )?;
                 committed.await.unwrap_or(Err(ReplicaError::Stopping))?;
                 merged.await.unwrap_or(Err(ReplicaError::Stopping))
             };

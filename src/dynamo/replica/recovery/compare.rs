@@ -87,7 +87,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Returns the partitions' Merkle trees, omitting unsynced or unreadable partitions.
-    pub(crate) async fn trees(self,
+    pub(crate) async fn trees(
+        self,
         partitions: &[PartitionId],
         params: &CompareParams,
     ) -> Result<Vec<(PartitionId, Tree)>, ReplicaError> {
@@ -106,7 +107,8 @@ impl<'a> Recovery<'a> {
 
     /// Reads the tree and keys that one anti-entropy step needs, or `None` if the partition is unsynced. Any node below
     /// the leaves takes a scan of the whole partition.
-    pub(crate) async fn merkle_scan(self,
+    pub(crate) async fn merkle_scan(
+        self,
         wanted: MerkleReadPlan,
         params: &CompareParams,
     ) -> Result<Option<MerkleReadResult>, ReplicaError> {
@@ -117,7 +119,8 @@ impl<'a> Recovery<'a> {
         let mut read = MerkleReadResult::default();
         if wanted.tree {
             let params = params.clone();
-            read.tree = Some(self.replica.run_read(partition, move |storage| read_tree(storage, partition, &params)).await??);
+            read.tree =
+                Some(self.replica.run_read(partition, move |storage| read_tree(storage, partition, &params)).await??);
         }
         if !wanted.nodes.is_empty() {
             let span = KeySpan { partition, after: Bytes::new(), through: None };
@@ -129,7 +132,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Scans as much of `range` as the budget allows. The slice omits unsynced or unreadable partitions.
-    pub(crate) async fn read_slice(self,
+    pub(crate) async fn read_slice(
+        self,
         range: &SliceRange,
         params: &CompareParams,
         budget: SliceBudget,
@@ -156,7 +160,8 @@ impl<'a> Recovery<'a> {
 
     /// Passes the keys of `span` to `sink`, in chunks so that client reads can interleave. The inner error means that
     /// the index is unreadable.
-    async fn scan_keys<S: KeySink>(self,
+    async fn scan_keys<S: KeySink>(
+        self,
         mut span: KeySpan,
         mut sink: S,
     ) -> Result<(S, Result<(), ReplicaError>), ReplicaError> {
@@ -177,7 +182,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Passes one chunk of keys to `sink`, and returns the key to resume after.
-    fn scan_chunk(self,
+    fn scan_chunk(
+        self,
         storage: &dyn Storage,
         span: &KeySpan,
         sink: &mut impl KeySink,
@@ -197,13 +203,14 @@ impl<'a> Recovery<'a> {
         let facts = self.key_facts(*partition);
         let mut next = None;
         for (count, entry) in (1..=CHUNK).zip(storage.scan(Keyspace::Index, Excluded(&after[..]), to)) {
-            let (stored, entry) = entry.map_err(ReplicaError::from)?;
+            let (stored, entry) = entry?;
             if !sink.advance(&stored) {
                 return Ok(None);
             }
             self.replica.inner.metrics.upkeep.repair_scanned.inc();
             next = (count == CHUNK).then(|| stored.clone());
-            let (Some((digest, hour)), Some(leaf)) = (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
+            let (Some((digest, hour)), Some(leaf)) =
+                (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
             else {
                 continue;
             };
@@ -232,7 +239,7 @@ fn read_tree(storage: &dyn Storage, partition: PartitionId, params: &ComparePara
         let from = leaf_key(partition, *class, params.first, 0);
         let to = leaf_key(partition, *class, NO_EXPIRY_HOUR, u8::MAX);
         for leaf in storage.scan(Keyspace::Merkle, Included(&from[..]), Included(&to[..])) {
-            let (key, sum) = leaf.map_err(ReplicaError::from)?;
+            let (key, sum) = leaf?;
             let Some((_, hour, leaf)) = parse_leaf_key(&key) else { continue };
             tree.add(params, *class, hour, leaf, decode_sum(&sum));
         }

@@ -88,7 +88,11 @@ impl<'a> PageLoader<'a> {
     }
 
     async fn merge_objects(&self, requests: &[MergeRequest]) -> Result<(), ReplicaError> {
-        if self.replica.recovery().merge_many(requests).await? == Quarantined(0) { Ok(()) } else { Err(ReplicaError::Damaged) }
+        if self.replica.recovery().merge_many(requests).await? == Quarantined(0) {
+            Ok(())
+        } else {
+            Err(ReplicaError::Damaged)
+        }
     }
 
     /// Returns the current run or a new one, if it can take the page.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::stranded::commit;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Place, Replica, ReplicaError, name_of};
 use crate::platform::env::Bug;
@@ -34,7 +33,7 @@ struct Mark {
 }
 
 /// A replica's marks. Clones share state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct IsolatedWrites(Arc<State>);
 
 #[derive(Default)]
@@ -113,7 +112,7 @@ impl IsolatedWrites {
         }
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, key_of(&name), wall.0.to_be_bytes().to_vec());
-        commit(shard, batch, Durability::Os)?;
+        shard.commit_now(batch, Durability::Os)?;
         self.0.marks.lock().insert(name, Mark { since: wall, is_kept: false });
         Ok(())
     }
@@ -164,7 +163,7 @@ impl IsolatedWrites {
             for (name, _) in this.0.marks.lock().extract_if(.., |name, mark| this.is_obsolete(&owner, name, *mark)) {
                 batch.delete(Keyspace::Meta, key_of(&name));
             }
-            commit(shard, batch, Durability::Os)
+            shard.commit_now(batch, Durability::Os)
         };
         replica.run(PartitionId(0), delete).await?
     }

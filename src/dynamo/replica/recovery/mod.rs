@@ -21,4 +21,5 @@ use super::Replica;
 #[derive(Clone, Copy)]
 pub(crate) struct Recovery<'a> {
     pub(in crate::dynamo::replica) replica: &'a Replica,
+    pub(super) snapshotting: &'a snapshot::Snapshotting,
 }

@@ -79,7 +79,8 @@ fn inventory_hash(stored: &[u8], record: &[u8]) -> u128 {
 impl Recovery<'_> {
     /// Reads about `max_bytes` of a partition after key `after`, omitting the objects in `inventory`. Omitted objects
     /// count toward the limit, which bounds the work per page.
-    pub(crate) async fn page(self,
+    pub(crate) async fn page(
+        self,
         partition: PartitionId,
         after: Bytes,
         max_bytes: usize,
@@ -95,7 +96,8 @@ impl Recovery<'_> {
     }
 
     /// Builds an inventory of about `max_bytes` of a partition after key `after`. Also returns the bytes covered.
-    pub(crate) async fn inventory(self,
+    pub(crate) async fn inventory(
+        self,
         partition: PartitionId,
         after: Bytes,
         max_bytes: usize,
@@ -110,7 +112,8 @@ impl Recovery<'_> {
     }
 
     /// Calls `add` with the first keys of a span and their records, as they may be sent. `None` is an unreadable record.
-    async fn fold_records<T: Default + Send + 'static>(self,
+    async fn fold_records<T: Default + Send + 'static>(
+        self,
         span: Span,
         max_bytes: usize,
         add: impl Fn(&mut T, Bytes, Option<Bytes>) + Send + Sync + 'static,
@@ -118,7 +121,7 @@ impl Recovery<'_> {
         let limit = Limit { keys: STATES, bytes: max_bytes };
         let add = Arc::new(add);
         let add_scanned = Arc::clone(&add);
-        let gc_states = Arc::clone(&self.replica.inner.gc_states);
+        let gc_states = Arc::clone(&self.states);
         let read = move |storage: &dyn Storage, span: &Span| {
             let records = span.read(storage, Keyspace::Objects, limit)?;
             let mut items = T::default();

@@ -6,7 +6,7 @@
 //! prevent resurrection.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::Unbounded;
 
 use crate::dynamo::replica::health::unsynced_entry;
 use crate::dynamo::replica::hints;
@@ -25,11 +25,7 @@ const BATCH: usize = 256;
 /// Any storage error.
 pub fn clear_meta(storage: &dyn Storage, batch: &mut Batch, prefixes: &[&[u8]]) -> Result<(), StorageError> {
     for prefix in prefixes {
-        let mut end = prefix.to_vec();
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
-        for entry in storage.scan(Keyspace::Meta, Included(prefix), Excluded(&end)) {
+        for entry in meta_keys::scan(storage, prefix) {
             batch.delete(Keyspace::Meta, entry?.0);
         }
     }

@@ -79,21 +79,21 @@ impl Snapshotting {
 
 impl<'a> Recovery<'a> {
     pub(crate) fn register_transactions(self, transactions: Weak<dyn RunningTransactions>) {
-        self.replica.inner.snapshotting.transactions.get_or_init(|| transactions);
+        self.snapshotting.transactions.get_or_init(|| transactions);
     }
 
     pub(crate) fn running_transactions(self) -> Option<std::sync::Arc<dyn RunningTransactions>> {
-        self.replica.inner.snapshotting.transactions.get()?.upgrade()
+        self.snapshotting.transactions.get()?.upgrade()
     }
 
     /// Returns whether this node is taking part in a snapshot and must postpone data removal.
     pub(crate) fn snapshot_in_progress(self) -> bool {
-        self.replica.inner.snapshotting.is_open() && !self.replica.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
+        self.snapshotting.is_open() && !self.replica.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
     }
 
     /// Runs `change` on this node's snapshot participant state.
     pub(crate) fn snapshot_part<T>(self, change: impl FnOnce(&mut SnapshotParticipant) -> T) -> T {
-        let snapshotting = &self.replica.inner.snapshotting;
+        let snapshotting = self.snapshotting;
         let mut part = snapshotting.part.lock();
         let result = change(&mut part);
         snapshotting.open.store(part.is_open(), Ordering::Release);
@@ -102,10 +102,14 @@ impl<'a> Recovery<'a> {
 
     /// Returns whether a new transaction must wait for a snapshot.
     pub(crate) fn must_transaction_wait(self) -> bool {
-        let snapshotting = &self.replica.inner.snapshotting;
+        let snapshotting = self.snapshotting;
         let now = self.replica.inner.clock.now();
         let is_paused = self.snapshot_part(|part| {
-            let Some(round) = part.round().filter(|_| part.pauses_transactions()) else { return false };
+            let Some(round) = part.round() else { return false };
+            if !part.pauses_transactions() {
+                return false;
+            }
+
             let mut first_wait = snapshotting.first_wait.lock();
             first_wait.take_if(|(waited_for, _)| *waited_for != round);
             if now.since(first_wait.get_or_insert((round, now)).1) >= MAX_PAUSE {
@@ -117,12 +121,12 @@ impl<'a> Recovery<'a> {
     }
 
     pub(crate) fn is_copying(self) -> &'a AtomicBool {
-        &self.replica.inner.snapshotting.is_copying
+        &self.snapshotting.is_copying
     }
 
     /// Keeps new transactions waiting for `time`, without taking part in a snapshot.
     pub(crate) fn hold_transactions(self, time: Duration) {
-        self.replica.inner.snapshotting.held_until.store((self.replica.inner.clock.now() + time).0, Ordering::Release);
+        self.snapshotting.held_until.store((self.replica.inner.clock.now() + time).0, Ordering::Release);
     }
 
     /// Moves large write buffers into table files, so that the next copy of the store is quick.
@@ -138,22 +142,22 @@ impl<'a> Recovery<'a> {
 
     /// Records that a message from the snapshot coordinator has arrived.
     pub(crate) fn record_snapshot_contact(self) {
-        self.replica.inner.snapshotting.last_contact.store(self.replica.inner.clock.now().0, Ordering::Release);
+        self.snapshotting.last_contact.store(self.replica.inner.clock.now().0, Ordering::Release);
     }
 
     /// Returns the time since the snapshot coordinator's last message.
     pub(crate) fn time_since_snapshot_contact(self) -> Duration {
-        self.replica.inner.clock.now().since(Mono(self.replica.inner.snapshotting.last_contact.load(Ordering::Acquire)))
+        self.replica.inner.clock.now().since(Mono(self.snapshotting.last_contact.load(Ordering::Acquire)))
     }
 
     /// Returns the size of the most recently measured store copy.
     pub(crate) fn copy_weight(self) -> CopySize {
-        *self.replica.inner.snapshotting.weight.lock()
+        *self.snapshotting.weight.lock()
     }
 
     /// Records the size of this round's store copy.
     pub(crate) fn note_copy_weight(self, weight: CopySize) {
-        *self.replica.inner.snapshotting.weight.lock() = weight;
+        *self.snapshotting.weight.lock() = weight;
     }
 
     /// Waits for all queued storage operations, including deletions that passed their check before a snapshot began.
@@ -168,7 +172,8 @@ impl<'a> Recovery<'a> {
     ///
     /// # Errors
     /// The job's error, or [`StorageError::Io`] if the store does not support copies.
-    pub(crate) async fn with_copies<T: Send + 'static>(self,
+    pub(crate) async fn with_copies<T: Send + 'static>(
+        self,
         job: impl FnOnce(&dyn Copies) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let storage = std::sync::Arc::clone(&self.replica.inner.storage);
@@ -200,7 +205,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Runs blocking work on a new thread, or inline in simulation.
-    async fn run_blocking<T: Send + 'static>(self,
+    async fn run_blocking<T: Send + 'static>(
+        self,
         name: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StorageError> {

@@ -145,17 +145,6 @@ fn advance(buckets: &StrandedBuckets, bucket: &Bucket, from: Export, to: Export)
     }
 }
 
-pub(in crate::dynamo::replica) fn commit(
-    shard: &Shard,
-    batch: Batch,
-    durability: Durability,
-) -> Result<(), ReplicaError> {
-    shard.storage.commit(batch, durability).map(drop).map_err(|error| {
-        shard.enter_read_only(&error);
-        ReplicaError::ReadOnly(error.to_string())
-    })
-}
-
 /// The stranded keys of a replica. The thread of the first partition makes every change.
 #[derive(Clone, Copy)]
 pub(crate) struct StrandedKeys<'a>(pub(crate) &'a Replica);
@@ -254,7 +243,7 @@ impl StrandedKeys<'_> {
             }
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, key, encode_object(&object));
-            commit(shard, batch, Durability::Os)?;
+            shard.commit_now(batch, Durability::Os)?;
             if buckets.lock().insert(id.bucket.clone(), Export::Pending).is_none() {
                 warn!(bucket = %id.bucket, "this node has keys that the bucket cannot read; see `quorate bucket stranded`");
             }
@@ -316,11 +305,13 @@ fn discard_page(
     let page = RecordPage::read(&*shard.storage, Keyspace::Meta, after, &end_of(bucket.as_str().as_bytes()))?;
     let mut batch = Batch::new();
     page.records.iter().for_each(|(key, _)| batch.delete(Keyspace::Meta, key.clone()));
-    if let Some((last, _)) = page.records.last().filter(|_| page.has_more) {
-        commit(shard, batch, Durability::Os)?;
+    if let Some((last, _)) = page.records.last()
+        && page.has_more
+    {
+        shard.commit_now(batch, Durability::Os)?;
         return Ok(ControlFlow::Continue(last.clone()));
     }
-    commit(shard, batch, Durability::Flush)?;
+    shard.commit_now(batch, Durability::Flush)?;
     buckets.lock().remove(bucket);
     Ok(ControlFlow::Break(true))
 }

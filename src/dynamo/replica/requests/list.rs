@@ -378,7 +378,7 @@ impl Shard {
         // Charge for the seek.
         budget.entries = budget.entries.saturating_sub(8);
         for (scanned, entry) in (1..).zip(entries) {
-            let (stored, entry) = entry.map_err(ReplicaError::from)?;
+            let (stored, entry) = entry?;
             // The first clone of a position would allocate, so the last one is derived again.
             let position = || wanted.range.position_of(stored.slice(head..));
             let key = position();

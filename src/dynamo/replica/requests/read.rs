@@ -54,7 +54,11 @@ impl Replica {
     /// replicas that have already removed it.
     pub(super) fn is_outlived(&self, partition: PartitionId, bucket: &[u8], record: &[u8]) -> bool {
         let horizon = horizon_of_record(record).filter(|horizon| *horizon != Horizon::INFINITE);
-        let Some(horizon) = horizon.filter(|_| self.inner.identity.is_clock_confirmed()) else { return false };
+        let Some(horizon) = horizon else { return false };
+        if !self.inner.identity.is_clock_confirmed() {
+            return false;
+        }
+
         let now = self.now();
         let is_past = |time| horizon.is_past(time, self.inner.expiry_grace);
         is_past(now) && is_past(self.inner.expiry_holds.expiry_time(partition, bucket, now))
@@ -87,7 +91,7 @@ impl Replica {
         }
         let (found, digest) = self.cached(place)?;
         let found = self.hide_if_expired(place, found);
-        let digest = digest.filter(|_| found.is_some());
+        let digest = found.as_ref().and(digest);
         Some((Ok(found), digest))
     }
 

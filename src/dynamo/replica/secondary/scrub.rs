@@ -124,7 +124,9 @@ impl LocalIndexes<'_> {
         let clock = &self.0.inner.clock;
         let mut total = 0;
         let mut next = Some(C::default());
-        while let Some(cursor) = next.filter(|_| index.phase() == IndexPhase::Built) {
+        while let Some(cursor) = next
+            && index.phase() == IndexPhase::Built
+        {
             let began = clock.now();
             let corrected;
             (corrected, next) =

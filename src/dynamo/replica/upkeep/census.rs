@@ -81,7 +81,7 @@ impl Tally {
 }
 
 /// The state of all partitions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::dynamo::replica) struct Census {
     tallies: Vec<Mutex<Tally>>,
     scan_needed: Notify,
@@ -285,7 +285,8 @@ impl Changes<'_> {
 impl Upkeep<'_> {
     /// Returns the current number of tombstones in the buckets that `includes` selects. Those whose grace period began
     /// no later than `before` are ripe.
-    pub(crate) fn count_tombstones(self,
+    pub(crate) fn count_tombstones(
+        self,
         partition: PartitionId,
         before: Wall,
         includes: impl Fn(&Bucket) -> bool,

@@ -21,7 +21,7 @@ use super::leaves::{Element, LEAVES_PER_JOB, LeafSums, no_rest};
 use super::scan::{Chunk, Span};
 use crate::dynamo::replica::place::{bucket_of, leaf_key};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::sync::Mutex;
@@ -74,7 +74,6 @@ impl Move {
 }
 
 /// The placement class of each bucket prefix.
-#[derive(Default)]
 pub(in crate::dynamo::replica) struct Classes {
     recorded: Mutex<BTreeMap<Bytes, u16>>,
     /// The bucket prefixes that wait for the background worker.
@@ -85,7 +84,7 @@ pub(in crate::dynamo::replica) struct Classes {
 
 impl Classes {
     pub(in crate::dynamo::replica) fn new(recorded: BTreeMap<Bytes, u16>, move_needed: Arc<Notify>) -> Self {
-        Self { recorded: Mutex::new(recorded), move_needed, ..Self::default() }
+        Self { recorded: Mutex::new(recorded), move_needed, moving: Mutex::default(), unfinished: Mutex::default() }
     }
 
     /// Returns the placement class of a bucket prefix.
@@ -169,25 +168,34 @@ impl Shard {
 
 impl Upkeep<'_> {
     /// Returns the buckets whose placement class in this partition differs from `wanted`.
-    pub(crate) async fn misclassified_buckets(self,
+    pub(crate) async fn misclassified_buckets(
+        self,
         partition: PartitionId,
         wanted: Arc<BTreeMap<Bucket, u16>>,
     ) -> Result<Vec<Bucket>, ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            let elsewhere =
-                wanted.iter().filter(|(bucket, class)| shard.classes.of(&bucket_prefix(partition, bucket)) != **class);
-            elsewhere.map(|(bucket, _)| bucket.clone()).collect()
-        })
-        .await
+        self.replica
+            .run(partition, move |shard| {
+                let elsewhere = wanted
+                    .iter()
+                    .filter(|(bucket, class)| shard.classes.of(&bucket_prefix(partition, bucket)) != **class);
+                elsewhere.map(|(bucket, _)| bucket.clone()).collect()
+            })
+            .await
     }
 
     /// Moves a bucket's objects in a partition to the Merkle tree of placement class `class`, if necessary.
-    pub(crate) async fn reclassify(self, partition: PartitionId, bucket: &Bucket, class: u16) -> Result<(), ReplicaError> {
+    pub(crate) async fn reclassify(
+        self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        class: u16,
+    ) -> Result<(), ReplicaError> {
         self.reclassify_paced(partition, bucket, class, no_rest).await
     }
 
     /// Like [`Self::reclassify`], but calls `rest` with the time of each step.
-    pub(crate) async fn reclassify_paced<R: Future<Output = ()>>(self,
+    pub(crate) async fn reclassify_paced<R: Future<Output = ()>>(
+        self,
         partition: PartitionId,
         bucket: &Bucket,
         class: u16,
@@ -211,24 +219,27 @@ impl Upkeep<'_> {
 
     /// Moves a bucket that has few keys in the partition, and returns true. Otherwise only suspends the partition's
     /// comparison.
-    pub(crate) async fn begin_reclassification(self,
+    pub(crate) async fn begin_reclassification(
+        self,
         partition: PartitionId,
         bucket: &Bucket,
         class: u16,
     ) -> Result<bool, ReplicaError> {
         let front = bucket_prefix(partition, bucket);
-        self.replica.run(partition, move |shard| {
-            let mut changes = Changes::new(shard, Batch::new());
-            shard.begin_move(partition, front.clone(), class, &mut changes.batch);
-            changes.commit(Durability::Os)?;
-            Ok(shard.classes.of(&front) == class)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                let mut changes = Changes::new(shard, Batch::new());
+                shard.begin_move(partition, front.clone(), class, &mut changes.batch);
+                changes.commit(Durability::Os)?;
+                Ok(shard.classes.of(&front) == class)
+            })
+            .await?
     }
 
     /// Returns a partition and bucket that wait for [`Self::reclassify`].
     pub(crate) fn next_moving_bucket(self) -> Option<(PartitionId, Bucket)> {
-        let front = self.replica.inner.key_facts.iter().find_map(|facts| facts.classes.moving.lock().first().cloned())?;
+        let front =
+            self.replica.inner.key_facts.iter().find_map(|facts| facts.classes.moving.lock().first().cloned())?;
         Some((PartitionId(u32::from_be_bytes(*front.first_chunk()?)), bucket_of(&front)?))
     }
 

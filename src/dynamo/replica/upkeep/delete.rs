@@ -18,7 +18,7 @@ use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::bucket_of;
 use crate::dynamo::replica::secondary::IndexSet;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
@@ -103,13 +103,11 @@ impl Upkeep<'_> {
     /// Assigns new ownership IDs, and thus actor IDs, to partitions in one flush. Dots of the old actors may then be
     /// deleted safely.
     pub(crate) async fn renew_ownership_ids(self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
-        self.replica.run(PartitionId(0), move |shard| {
-            shard.identity.renew_ownership_ids(&partitions).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
+        self.replica
+            .run(PartitionId(0), move |shard| {
+                shard.identity.renew_ownership_ids(&partitions).map_err(|error| shard.commit_failed(&error))
             })
-        })
-        .await?
+            .await?
     }
 
     /// Durably deletes a partition's objects in the buckets selected by `filter`, and returns their number.
@@ -128,7 +126,8 @@ impl Upkeep<'_> {
 
     /// Skips the buckets after key `after` that `filter` does not select, with one seek each. Returns the position
     /// before the next selected key, if there is one.
-    pub(crate) async fn skip_to_bucket(self,
+    pub(crate) async fn skip_to_bucket(
+        self,
         partition: PartitionId,
         mut after: Bytes,
         filter: &BucketFn<bool>,
@@ -158,7 +157,8 @@ impl Upkeep<'_> {
 
     /// Deletes those of a span's first objects that both filters select on the storage thread. Returns their number and
     /// the key to resume after.
-    async fn delete_chunk(self,
+    async fn delete_chunk(
+        self,
         span: Span,
         buckets: BucketFn<bool>,
         objects: impl Fn(&Deletion) -> bool + Send + 'static,
@@ -181,7 +181,8 @@ impl Upkeep<'_> {
 
     /// Deletes the listed objects whose digests are unchanged, except in buckets selected by `spared`. Both checks run
     /// on the storage thread, so they cannot race with writes.
-    pub(crate) async fn delete_if_unchanged(self,
+    pub(crate) async fn delete_if_unchanged(
+        self,
         partition: PartitionId,
         covered: Vec<(Bytes, Digest)>,
         spared: BucketFn<bool>,
@@ -208,7 +209,8 @@ impl Upkeep<'_> {
 
     /// Durably deletes one chunk of a bucket's objects from generations before `generation`. Returns the number deleted
     /// and whether none remains.
-    pub(crate) async fn drop_before(self,
+    pub(crate) async fn drop_before(
+        self,
         partition: PartitionId,
         bucket: &Bucket,
         generation: u64,
@@ -218,7 +220,8 @@ impl Upkeep<'_> {
     }
 
     /// Like [`Self::drop_before`], but continues at `cursor`. Returns the next cursor, or `None` if no object remains.
-    pub(crate) async fn purge(self,
+    pub(crate) async fn purge(
+        self,
         partition: PartitionId,
         bucket: &Bucket,
         generation: u64,
@@ -251,7 +254,8 @@ impl Upkeep<'_> {
 
     /// Returns one page of keys and digests in `(after, to]`; an empty bound is open. Omits keys with unreadable
     /// digests, so they are never treated as replicated.
-    pub(crate) async fn digests(self,
+    pub(crate) async fn digests(
+        self,
         partition: PartitionId,
         after: Bytes,
         to: Bytes,
@@ -266,13 +270,9 @@ impl Upkeep<'_> {
 
     /// Syncs all commits so far to disk.
     pub(crate) async fn flush(self) -> Result<(), ReplicaError> {
-        self.replica.run(PartitionId(0), |shard| {
-            shard.storage.flush().map(|_| ()).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
-            })
-        })
-        .await?
+        self.replica
+            .run(PartitionId(0), |shard| shard.storage.flush().map(|_| ()).map_err(|error| shard.commit_failed(&error)))
+            .await?
     }
 
     /// Durably removes entries from [`Keyspace::Meta`].
@@ -280,15 +280,13 @@ impl Upkeep<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.replica.run(PartitionId(0), move |shard| {
-            let mut batch = Batch::new();
-            keys.into_iter().for_each(|key| batch.delete(Keyspace::Meta, key));
-            shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
+        self.replica
+            .run(PartitionId(0), move |shard| {
+                let mut batch = Batch::new();
+                keys.into_iter().for_each(|key| batch.delete(Keyspace::Meta, key));
+                shard.commit_now(batch, Durability::Flush)
             })
-        })
-        .await?
+            .await?
     }
 
     /// Returns whether a rollback was detected and the promises it may have erased still need recovery.

@@ -24,7 +24,7 @@ use super::leaves::{decode_sum, no_rest};
 use crate::dynamo::replica::place::leaf_key;
 use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Replica, Upkeep, ReplicaError, short_grace};
+use crate::dynamo::replica::{Replica, ReplicaError, Upkeep, short_grace};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
@@ -41,13 +41,18 @@ const MAX_CLEARED_LEAVES: usize = 2048;
 impl<'a> Upkeep<'a> {
     /// Durably removes one chunk of expired objects. Returns the number removed and the cursor to pass as `after` next,
     /// which is empty at first. Does nothing while this node's clock is unconfirmed.
-    pub(crate) async fn expire(self, partition: PartitionId, after: Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
+    pub(crate) async fn expire(
+        self,
+        partition: PartitionId,
+        after: Bytes,
+    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         self.complete_census(partition, no_rest).await?;
         self.expire_counted(partition, after).await
     }
 
     /// Like [`Self::expire`], but leaves the objects that the census has not reached.
-    pub(crate) async fn expire_counted(self,
+    pub(crate) async fn expire_counted(
+        self,
         partition: PartitionId,
         after: Bytes,
     ) -> Result<(u64, Option<Bytes>), ReplicaError> {
@@ -77,8 +82,10 @@ impl<'a> Upkeep<'a> {
         };
         let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
         let is_in_hour = |horizon, hour| u64::from(hour_of(horizon)) == hour;
-        let (removed, yielded_at) =
-            self.replica.run(partition, move |shard| shard.expire(partition, due.items.selected, &is_in_hour)).await??;
+        let (removed, yielded_at) = self
+            .replica
+            .run(partition, move |shard| shard.expire(partition, due.items.selected, &is_in_hour))
+            .await??;
         let next = yielded_at.or(due.next);
         if next.is_none() {
             self.clear_leaves(partition, kept).await?;
@@ -95,16 +102,17 @@ impl<'a> Upkeep<'a> {
             empty.take(MAX_CLEARED_LEAVES).collect::<Result<Vec<_>, _>>()
         };
         let empty = self.replica.run_read(partition, find_empty).await??;
-        self.replica.run(partition, move |shard| {
-            let mut changes = Changes::new(shard, Batch::new());
-            for (leaf, zero) in empty {
-                if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
-                    changes.batch.delete(Keyspace::Merkle, leaf);
+        self.replica
+            .run(partition, move |shard| {
+                let mut changes = Changes::new(shard, Batch::new());
+                for (leaf, zero) in empty {
+                    if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
+                        changes.batch.delete(Keyspace::Merkle, leaf);
+                    }
                 }
-            }
-            changes.commit(Durability::Os)
-        })
-        .await?
+                changes.commit(Durability::Os)
+            })
+            .await?
     }
 
     pub(crate) fn expiry_holds(self) -> &'a ExpiryHolds {
@@ -128,7 +136,8 @@ pub(crate) async fn expire_early(
     let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
     let holds = Arc::clone(&replica.inner.expiry_holds);
     let is_due = move |key: &DueKey| is_past(Horizon(key.due.time)) && !holds.applies_to(&key.bucket);
-    let due = replica.upkeep().due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
+    let due =
+        replica.upkeep().due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
     if due.items.selected.is_empty() {
         return Ok(due.next);
     }

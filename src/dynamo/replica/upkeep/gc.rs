@@ -81,7 +81,7 @@ impl GcStates {
     /// Loads the GC state. Corruption fails startup, because the store would otherwise accept stale data it must
     /// reject.
     pub(in crate::dynamo::replica) fn open(storage: &dyn Storage, partitions: u32) -> Result<Self, StorageError> {
-        let mut books = BTreeMap::new();
+        let mut states = BTreeMap::new();
         for entry in meta_keys::scan(storage, meta_keys::GC_STATES) {
             let (key, value) = entry?;
             let Ok(partition) = key[meta_keys::GC_STATES.len()..].try_into() else { continue };
@@ -93,7 +93,7 @@ impl GcStates {
                 );
                 StorageError::Io(detail)
             })?;
-            books.insert(partition, Arc::new(gc_state));
+            states.insert(partition, Arc::new(gc_state));
         }
         let since = match storage.get(Keyspace::Meta, meta_keys::GC_SINCE)? {
             None => 0,
@@ -106,13 +106,13 @@ impl GcStates {
             })?),
         };
         let none = (0..partitions).map(|_| AtomicBool::new(false)).collect();
-        let any = AtomicBool::new(!books.is_empty());
+        let any = AtomicBool::new(!states.is_empty());
         let since = AtomicU64::new(since);
-        let brief = (0..partitions).map(|_| GcSummary::default()).collect();
+        let summary = (0..partitions).map(|_| GcSummary::default()).collect();
         let this = Self {
             any,
-            summaries: brief,
-            states: RwLock::new(books),
+            summaries: summary,
+            states: RwLock::new(states),
             first_layout: since,
             no_candidates: none,
             ..Self::default()
@@ -122,14 +122,14 @@ impl GcStates {
     }
 
     fn update_summary(&self, partition: PartitionId, gc_state: &GcState) {
-        let Some(brief) = self.summaries.get(partition.0 as usize) else { return };
-        brief.filters_dots.store(gc_state.strips_any_key(), Ordering::Release);
-        brief.sealed.store(gc_state.sealed().0, Ordering::Release);
-        brief.epoch.store(gc_state.epoch().0, Ordering::Release);
+        let Some(summary) = self.summaries.get(partition.0 as usize) else { return };
+        summary.filters_dots.store(gc_state.strips_any_key(), Ordering::Release);
+        summary.sealed.store(gc_state.sealed().0, Ordering::Release);
+        summary.epoch.store(gc_state.epoch().0, Ordering::Release);
     }
 
     fn sealed(&self, partition: PartitionId) -> Epoch {
-        Epoch(self.with_summary(partition, |brief| brief.sealed.load(Ordering::Acquire)))
+        Epoch(self.with_summary(partition, |summary| summary.sealed.load(Ordering::Acquire)))
     }
 
     fn with_summary<T: Default>(&self, partition: PartitionId, select: impl FnOnce(&GcSummary) -> T) -> T {
@@ -168,7 +168,7 @@ impl GcStates {
     /// newest layout, because learning a layout does not make rolled-back data current.
     fn marked_epoch(&self, partition: PartitionId) -> Epoch {
         let since = Epoch::of_layout(self.first_layout.load(Ordering::Acquire));
-        Epoch(self.with_summary(partition, |brief| brief.epoch.load(Ordering::Acquire))).max(since)
+        Epoch(self.with_summary(partition, |summary| summary.epoch.load(Ordering::Acquire))).max(since)
     }
 
     /// Returns the GC epoch that labels reads of a partition. Ignores the newest layout after a rollback.
@@ -207,7 +207,7 @@ impl GcStates {
         object: Object,
         strip: impl Fn(&GcState, &Bytes, &Object) -> Option<Object>,
     ) -> (Object, bool) {
-        if !self.with_summary(place.partition, |brief| brief.filters_dots.load(Ordering::Acquire)) {
+        if !self.filters_dots(place.partition) {
             return (object, true);
         }
         let left = self.of(place.partition).and_then(|gc_state| strip(&gc_state, &place.stored, &object));
@@ -216,7 +216,7 @@ impl GcStates {
 
     /// Removes garbage-collected dots from a client's context. See [`GcState::strip_client_vector`].
     pub(in crate::dynamo::replica) fn strip_context(&self, place: &Place, shown: &mut VersionVector) {
-        if self.with_summary(place.partition, |brief| brief.filters_dots.load(Ordering::Acquire))
+        if self.filters_dots(place.partition)
             && let Some(gc_state) = self.of(place.partition)
         {
             gc_state.strip_client_vector(&place.stored, shown);
@@ -254,93 +254,91 @@ impl GcStates {
 #[derive(Clone, Copy)]
 pub(crate) struct Gc<'a> {
     pub(in crate::dynamo::replica) replica: &'a Replica,
+    pub(in crate::dynamo::replica) states: &'a GcStates,
 }
 
 impl Gc<'_> {
     /// Returns the GC epoch that labels reads of a partition. Call it before reading the data.
     pub(crate) fn epoch(self, partition: PartitionId) -> Epoch {
-        self.replica.inner.gc_states.read_epoch(partition, &self.replica.inner.health)
+        self.states.read_epoch(partition, &self.replica.inner.health)
     }
 
     /// Returns the read epoch for a partition no longer owned. Ignores newer layouts, because such data gets no
     /// rollback check.
     pub(crate) fn unowned_epoch(self, partition: PartitionId) -> Epoch {
-        self.replica.inner.gc_states.marked_epoch(partition)
+        self.states.marked_epoch(partition)
     }
 
     /// Returns the oldest GC epoch from which a partition accepts data. Call it after reading the data for a reply.
     pub(crate) fn sealed(self, partition: PartitionId) -> Epoch {
-        self.replica.inner.gc_states.sealed(partition)
+        self.states.sealed(partition)
     }
 
     /// Returns the highest GC epoch that any replica of the partition is known to have sealed.
     pub(crate) fn highest_known_sealed(self, partition: PartitionId) -> Epoch {
-        self.replica.inner.gc_states.of(partition).map_or(Epoch::FIRST, |gc_state| gc_state.highest_known_sealed())
+        self.states.of(partition).map_or(Epoch::FIRST, |gc_state| gc_state.highest_known_sealed())
     }
 
     /// Records the GC epochs that a partition's replicas have sealed and may have drained. As their fallback, this node
     /// then rejects older hints.
-    pub(crate) async fn record_peer_epochs(self,
+    pub(crate) async fn record_peer_epochs(
+        self,
         partition: PartitionId,
         sealed: Epoch,
         drained: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            shard.check_writable()?;
-            shard.record_peer_epochs(partition, sealed, drained)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                shard.check_writable()?;
+                shard.record_peer_epochs(partition, sealed, drained)
+            })
+            .await?
     }
 
     /// Returns the partition's GC status, which the GC coordinator requests before any other step.
     pub(crate) fn rounds(self, partition: PartitionId) -> GcStatus {
-        let epoch = self.replica.inner.gc_states.epoch(partition);
-        GcStatus {
-            epoch,
-            ..self.replica.inner.gc_states.of(partition).map_or_else(GcStatus::default, |gc_state| gc_state.status())
-        }
+        let epoch = self.states.epoch(partition);
+        GcStatus { epoch, ..self.states.of(partition).map_or_else(GcStatus::default, |gc_state| gc_state.status()) }
     }
 
     /// Returns the partitions with a GC round that still has to be completed.
     pub(crate) fn unfinished_rounds(self) -> Vec<PartitionId> {
-        let books = self.replica.inner.gc_states.read();
-        books.iter().filter(|(_, gc_state)| gc_state.is_sealing()).map(|(partition, _)| *partition).collect()
+        let states = self.states.read();
+        states.iter().filter(|(_, gc_state)| gc_state.is_sealing()).map(|(partition, _)| *partition).collect()
     }
 
     /// Removes garbage-collected dots from a client's context or session token. Reads need not wait for them, and no
     /// replica still stores a value they superseded.
     pub(crate) fn strip_collected_dots(self, place: &Place, shown: &mut VersionVector) {
-        self.replica.inner.gc_states.strip_context(place, shown);
+        self.states.strip_context(place, shown);
     }
 
     /// Returns whether collected dots are still filtered from incoming objects. Another GC round, even an empty one,
     /// ends that.
     pub(crate) fn still_filters_dots(self, partition: PartitionId) -> bool {
-        self.replica.inner.gc_states.of(partition).is_some_and(|gc_state| gc_state.has_dropped_dots())
+        self.states.of(partition).is_some_and(|gc_state| gc_state.has_dropped_dots())
     }
 
     /// Adopts a layout that has been flushed. `gained` lists its partitions that still await transfer.
     pub(crate) fn follow_layout(self, version: u64, gained: BTreeSet<PartitionId>) {
-        let books = &self.replica.inner.gc_states;
+        let states = self.states;
         let gains = !gained.is_empty() && !self.replica.inner.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE);
         // Update the rejection rules before publishing the layout version that they compare against.
-        books.closed.fetch_max(version, Ordering::AcqRel);
-        *books.gained.write() = gained;
-        books.gains.store(gains, Ordering::Release);
-        books.layout.fetch_max(version, Ordering::AcqRel);
+        states.closed.fetch_max(version, Ordering::AcqRel);
+        *states.gained.write() = gained;
+        states.gains.store(gains, Ordering::Release);
+        states.layout.fetch_max(version, Ordering::AcqRel);
     }
 
     /// Abandons unsealed GC rounds and stops marking rounds of layouts before `version`. Call it before flushing that
     /// layout.
     pub(crate) async fn close_rounds(self, version: u64) -> Result<(), ReplicaError> {
-        self.replica.inner.gc_states.closed.fetch_max(version, Ordering::AcqRel);
+        self.states.closed.fetch_max(version, Ordering::AcqRel);
         // An in-flight mark may have missed the update, so wait for each storage thread's queue.
-        for thread in 0..self.replica.inner.queues.len() {
-            self.replica.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
-        }
+        self.replica.recovery().wait_for_queued_operations().await?;
         let marked: Vec<PartitionId> = {
-            let books = self.replica.inner.gc_states.read();
-            books.iter().filter(|(_, gc_state)| gc_state.is_marked()).map(|(partition, _)| *partition).collect()
+            let states = self.states.read();
+            states.iter().filter(|(_, gc_state)| gc_state.is_marked()).map(|(partition, _)| *partition).collect()
         };
         for partition in marked {
             self.update_gc_state(partition, |_, gc_state| gc_state.abandon()).await?;
@@ -351,7 +349,7 @@ impl Gc<'_> {
     /// Sets this data directory's first layout version and returns the entry to persist with it. Epochs sealed earlier
     /// do not indicate a rollback.
     pub(crate) fn set_first_layout(self, version: u64) -> (Bytes, Bytes) {
-        self.replica.inner.gc_states.first_layout.fetch_max(version, Ordering::AcqRel);
+        self.states.first_layout.fetch_max(version, Ordering::AcqRel);
         (Bytes::from_static(meta_keys::GC_SINCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 
@@ -373,7 +371,8 @@ impl Gc<'_> {
     /// Marks a GC round if the local objects match its list exactly. `live` is the newest layout version, if all live
     /// layouts give the partition the same replicas.
     /// `owns` returns whether this node replicates a bucket in the partition.
-    pub(crate) async fn mark(self,
+    pub(crate) async fn mark(
+        self,
         partition: PartitionId,
         round: GcRound,
         live: Option<u64>,
@@ -404,7 +403,11 @@ impl Gc<'_> {
 
     /// Seals a marked GC round. Fails while the partition is unsynced or a listed key is quarantined, because the
     /// marked tombstones may have been lost.
-    pub(crate) async fn seal(self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
+    pub(crate) async fn seal(
+        self,
+        partition: PartitionId,
+        id: GcRoundId,
+    ) -> Result<Result<(), NoSuchRound>, ReplicaError> {
         let sealed = self.update_gc_state(partition, move |shard, gc_state| {
             if gc_state.status().rounds.get(&id) == Some(&GcStage::Marked)
                 && !shard.env.buggify.breaks(bugs::SEAL_WITHOUT_VERIFYING)
@@ -423,7 +426,8 @@ impl Gc<'_> {
 
     /// Discards a GC round that another replica can no longer mark. `abandoned` means only that the GC coordinator did
     /// not see all marks; a replica that has sealed the round then keeps it.
-    pub(crate) async fn forget_round(self,
+    pub(crate) async fn forget_round(
+        self,
         partition: PartitionId,
         id: GcRoundId,
         abandoned: bool,
@@ -437,19 +441,23 @@ impl Gc<'_> {
         if self.replica.inner.health.is_rolled_back(partition) {
             return None;
         }
-        self.replica.inner.gc_states.of(partition).unwrap_or_default().to_transfer().ok()
+        self.states.of(partition).unwrap_or_default().to_transfer().ok()
     }
 
     /// Like [`Self::export_gc_state`], but includes an unfinished round, in which the receiver takes this node's place.
     pub(crate) fn export_unfinished_gc_state(self, partition: PartitionId) -> Option<GcStateTransfer> {
-        let gc_state = self.replica.inner.gc_states.of(partition).unwrap_or_default();
+        let gc_state = self.states.of(partition).unwrap_or_default();
         (!self.replica.inner.health.is_rolled_back(partition)).then(|| gc_state.to_unfinished_transfer())
     }
 
     /// Applies another replica's GC state; call it before merging that replica's data. If the state reveals a local
     /// rollback, marks the partition rolled back and fails instead, since applying it would make the stale data look
     /// current.
-    pub(crate) async fn import_gc_state(self, partition: PartitionId, transfer: GcStateTransfer) -> Result<(), ReplicaError> {
+    pub(crate) async fn import_gc_state(
+        self,
+        partition: PartitionId,
+        transfer: GcStateTransfer,
+    ) -> Result<(), ReplicaError> {
         if self.missed_sealed_epoch(partition, transfer.sealed())
             && !self.replica.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
@@ -463,19 +471,20 @@ impl Gc<'_> {
     /// Returns whether this store has no record of marking an epoch that another replica has sealed, which proves a
     /// rollback.
     pub(crate) fn missed_sealed_epoch(self, partition: PartitionId, sealed: Epoch) -> bool {
-        sealed > self.replica.inner.gc_states.marked_epoch(partition)
+        sealed > self.states.marked_epoch(partition)
     }
 
     /// Marks a partition as rolled back, excluding it from quorums until it is resynced from all other replicas.
     pub(crate) async fn flag_rollback(self, partition: PartitionId) -> Result<(), ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            if shard.health.is_rolled_back(partition) {
-                return Ok(());
-            }
-            shard.metrics.replica.rollback_proofs.inc();
-            shard.mark_rolled_back(partition)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                if shard.health.is_rolled_back(partition) {
+                    return Ok(());
+                }
+                shard.metrics.replica.rollback_proofs.inc();
+                shard.mark_rolled_back(partition)
+            })
+            .await?
     }
 
     /// Starts rejecting data read before an epoch that another replica has sealed. Does nothing if this store missed
@@ -500,7 +509,8 @@ impl Gc<'_> {
     ///
     /// `sealed` is the highest epoch any replica is known to have sealed. Any resync restarts, because the data merged
     /// so far is deleted too. After a crash midway, the rollback is detected again.
-    pub(crate) async fn reset_partition(self,
+    pub(crate) async fn reset_partition(
+        self,
         partition: PartitionId,
         transfer: GcStateTransfer,
         sealed: Epoch,
@@ -522,7 +532,8 @@ impl Gc<'_> {
 
     /// Removes the tombstones of a sealed GC round and returns the number of keys changed. Later writes get timestamps
     /// above all removed ones.
-    pub(crate) async fn drop_round(self,
+    pub(crate) async fn drop_round(
+        self,
         partition: PartitionId,
         id: GcRoundId,
     ) -> Result<Result<u64, NoSuchRound>, ReplicaError> {
@@ -541,55 +552,57 @@ impl Gc<'_> {
 
     /// Returns whether a partition needs a scan for GC candidates.
     pub(crate) fn may_hold_deletions(self, partition: PartitionId) -> bool {
-        self.replica.inner.gc_states.no_candidates.get(partition.0 as usize).is_none_or(|none| !none.load(Ordering::Acquire))
+        self.states.no_candidates.get(partition.0 as usize).is_none_or(|none| !none.load(Ordering::Acquire))
     }
 
     /// Clears the partition's needs-scan flag before a GC scan. Later deletes set it again.
     pub(crate) fn begin_gc_scan(self, partition: PartitionId) {
-        if let Some(none) = self.replica.inner.gc_states.no_candidates.get(partition.0 as usize) {
+        if let Some(none) = self.states.no_candidates.get(partition.0 as usize) {
             none.store(true, Ordering::Release);
         }
     }
 
     /// Flags a partition for another GC scan because candidates remain.
     pub(crate) fn request_gc_scan(self, partition: PartitionId) {
-        self.replica.inner.gc_states.flag_candidates(partition);
+        self.states.flag_candidates(partition);
     }
 
     /// Runs `step` on a partition's GC state and flushes any change.
-    async fn update_gc_state<T: Send + 'static>(self,
+    async fn update_gc_state<T: Send + 'static>(
+        self,
         partition: PartitionId,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
         self.change_gc_state(partition, Durability::Flush, step).await
     }
 
-    async fn change_gc_state<T: Send + 'static>(self,
+    async fn change_gc_state<T: Send + 'static>(
+        self,
         partition: PartitionId,
         durability: Durability,
         step: impl FnOnce(&Shard, &mut GcState) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.replica.run(partition, move |shard| {
-            shard.check_writable()?;
-            let before = shard.gc_states.of(partition).unwrap_or_default();
-            let mut gc_state = (*before).clone();
-            let result = step(shard, &mut gc_state);
-            // An unchanged state is already on disk, as when a step is retried after a lost reply.
-            if gc_state != *before {
-                shard.commit_gc_state(partition, gc_state, Batch::new(), durability)?;
-            }
-            Ok(result)
-        })
-        .await?
+        self.replica
+            .run(partition, move |shard| {
+                shard.check_writable()?;
+                let before = shard.gc_states.of(partition).unwrap_or_default();
+                let mut gc_state = (*before).clone();
+                let result = step(shard, &mut gc_state);
+                // An unchanged state is already on disk, as when a step is retried after a lost reply.
+                if gc_state != *before {
+                    shard.commit_gc_state(partition, gc_state, Batch::new(), durability)?;
+                }
+                Ok(result)
+            })
+            .await?
     }
 }
 
 impl Shard {
     fn mark_rolled_back(&self, partition: PartitionId) -> Result<(), ReplicaError> {
-        self.health.mark_rolled_back(&*self.storage, &[partition], Batch::new()).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })
+        self.health
+            .mark_rolled_back(&*self.storage, &[partition], Batch::new())
+            .map_err(|error| self.commit_failed(&error))
     }
 
     fn commit_gc_state(
@@ -602,17 +615,11 @@ impl Shard {
         let unflushed = self.env.buggify.breaks(bugs::GC_STEP_SKIPS_FLUSH);
         batch.put(Keyspace::Meta, partition_key(meta_keys::GC_STATES, partition), gc_state.encode());
         let durability = if unflushed { Durability::Os } else { durability };
-        self.storage.commit(batch, durability).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })?;
+        self.commit_now(batch, durability)?;
         self.gc_states.set(partition, gc_state);
         self.chunk_reads.invalidate_partition(partition);
         // Advance the progress counter so that peers can detect a rollback to before this step.
-        self.identity.advance_progress().map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })
+        self.identity.advance_progress().map_err(|error| self.commit_failed(&error))
     }
 
     /// Returns whether local data matches a GC round's entry: the same object, the listed version-vector entries all
@@ -774,10 +781,7 @@ impl Shard {
         incoming: Object,
     ) -> Result<(Object, bool), ReplicaError> {
         if !self.env.buggify.breaks(bugs::ACCEPT_SEALED_EPOCH) {
-            self.gc_states.check_read_epoch(place.partition, read, cause).map_err(|old| {
-                self.metrics.collect.refused.inc();
-                ReplicaError::TooOld(old)
-            })?;
+            self.count_rejection(self.gc_states.check_read_epoch(place.partition, read, cause))?;
         }
         Ok(self.gc_states.strip_collected(place, incoming, GcState::strip_incoming))
     }

@@ -20,7 +20,7 @@ use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::{leaf_key, leaf_of_key, parse_leaf_key};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{digest_of_record, horizon_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
@@ -162,7 +162,7 @@ impl LeafScan {
 
     /// Takes the sums of a finished scan, unless they are no longer current.
     pub(super) fn take_sums(&mut self) -> Option<LeafSums> {
-        (!self.is_spoilt).then(|| std::mem::take(&mut self.sums))
+        if self.is_spoilt { None } else { Some(std::mem::take(&mut self.sums)) }
     }
 
     pub(super) fn follow_write(&mut self, stored: &Bytes, change: Element) {
@@ -186,7 +186,8 @@ pub(in crate::dynamo::replica) enum Suspects<'a> {
 impl Upkeep<'_> {
     /// Sums the leaves of a span. The returned scan follows the writes until it is dropped. Calls `rest` with the time of
     /// each step but the last.
-    pub(super) async fn sum_leaves<R: Future<Output = ()>>(self,
+    pub(super) async fn sum_leaves<R: Future<Output = ()>>(
+        self,
         span: &Span,
         rest: impl Fn(Duration) -> R,
     ) -> Result<Arc<Mutex<LeafScan>>, ReplicaError> {
@@ -209,7 +210,7 @@ impl Upkeep<'_> {
                     items.iter().for_each(|(prefix, sum)| scan.sums.add(prefix, sum));
                     scan.sums.unknown.extend(items.unknown);
                     scan.passed = whole.through(next.as_ref());
-                    Ok(next.filter(|_| !scan.is_spoilt))
+                    Ok(if scan.is_spoilt { None } else { next })
                 })
             };
             let Some(next) = self.replica.retry_if_overloaded(step).await? else { return Ok(scan) };
@@ -219,7 +220,8 @@ impl Upkeep<'_> {
     }
 
     /// Makes leaves equal to the sums of their keys, and returns how many were wrong.
-    pub(super) async fn correct_leaves<R: Future<Output = ()>>(self,
+    pub(super) async fn correct_leaves<R: Future<Output = ()>>(
+        self,
         partition: PartitionId,
         suspects: Suspects<'_>,
         rest: impl Fn(Duration) -> R,
@@ -298,7 +300,8 @@ impl Upkeep<'_> {
     }
 
     /// Like [`Self::recompute`], but calls `rest` with the time of each step.
-    pub(crate) async fn recompute_paced<R: Future<Output = ()>>(self,
+    pub(crate) async fn recompute_paced<R: Future<Output = ()>>(
+        self,
         partition: PartitionId,
         leaves: BTreeSet<Bytes>,
         rest: impl Fn(Duration) -> R,

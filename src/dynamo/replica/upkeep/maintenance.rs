@@ -15,7 +15,8 @@ impl<'a> Upkeep<'a> {
     }
 
     /// Runs `job` on its own thread, which shutdown waits for.
-    pub(crate) async fn maintain<T: Send + 'static>(self,
+    pub(crate) async fn maintain<T: Send + 'static>(
+        self,
         job: impl FnOnce(&dyn Maintenance) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let storage = Arc::clone(&self.replica.inner.storage);

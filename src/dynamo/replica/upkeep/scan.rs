@@ -12,7 +12,7 @@ use super::class::bucket_prefix_of;
 use crate::dynamo::replica::place::range_of;
 use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, prefix_end};
@@ -212,7 +212,8 @@ impl Running<ChunkRead> {
 
 impl Upkeep<'_> {
     /// Runs one step of a scan. `apply` runs on the storage thread, and gets what `read` would return at that moment.
-    pub(in crate::dynamo::replica) async fn scan_step<T: Send + 'static, U: Send + 'static>(self,
+    pub(in crate::dynamo::replica) async fn scan_step<T: Send + 'static, U: Send + 'static>(
+        self,
         span: Span,
         read: impl Fn(&dyn Storage, &Span) -> Result<Chunk<T>, StorageError> + Send + 'static,
         apply: impl FnOnce(&Shard, Result<Chunk<T>, StorageError>) -> Result<U, ReplicaError> + Send + 'static,
@@ -220,7 +221,8 @@ impl Upkeep<'_> {
         let partition = span.partition;
         let watched = ChunkRead(span.clone());
         let watched = self.replica.run(partition, move |shard| shard.chunk_reads.add(watched)).await?;
-        let (chunk, read, span) = self.replica.run_read(partition, move |storage| (read(storage, &span), read, span)).await?;
+        let (chunk, read, span) =
+            self.replica.run_read(partition, move |storage| (read(storage, &span), read, span)).await?;
         let step = move |shard: &Shard| {
             let is_outdated = |chunk: &Chunk<T>| watched.lock().0.end < span.through(chunk.next.as_ref()).end;
             let chunk = if chunk.as_ref().is_ok_and(is_outdated) { read(&*shard.storage, &span) } else { chunk };

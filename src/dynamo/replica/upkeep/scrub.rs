@@ -32,7 +32,7 @@ use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::{index_digest, index_entry};
 use crate::dynamo::replica::place::{Place, leaf_key, leaf_of_key, name_of};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::env::bugs;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
@@ -253,7 +253,9 @@ impl Shard {
                         }
                         Entry::Unreadable | Entry::Missing => drop(done.unknown.insert(place.leaf)),
                     }
-                    if let Some(reason) = reason.filter(|_| !self.env.buggify.breaks(bugs::SCRUB_IGNORES_DAMAGE)) {
+                    if let Some(reason) = reason
+                        && !self.env.buggify.breaks(bugs::SCRUB_IGNORES_DAMAGE)
+                    {
                         isolated |= self.add_to_quarantine(&place, &reason);
                         done.damaged.push(place.stored.clone());
                     }
@@ -276,7 +278,7 @@ impl Shard {
         }
         if !batch.is_empty() {
             warn!(%partition, entries = done.index_mended + done.disagreed, "rebuilding index entries from their records");
-            self.storage.commit(batch, Durability::Flush).map_err(|failed| self.commit_failed(&failed))?;
+            self.commit_now(batch, Durability::Flush)?;
         }
         done.bytes += alone as u64;
         Ok((done, doubtful))

@@ -242,9 +242,11 @@ impl Run {
     /// Adds the finished run to the store. It runs on the storage thread, which holds the range's writes meanwhile.
     pub(super) fn ingest(&self, shard: &Shard) -> Result<Result<(), Refusal>, ReplicaError> {
         shard.check_writable()?;
-        let Some(store) = shard.storage.maintenance().filter(|_| self.can_cover(shard, &self.last)) else {
+        let Some(store) = shard.storage.maintenance() else { return Ok(Err(Refusal::Outdated)) };
+        if !self.can_cover(shard, &self.last) {
             return Ok(Err(Refusal::Outdated));
-        };
+        }
+
         let records = local_records(shard, &self.first, &self.last, MAX_LOCAL_RECORDS)
             .filter(|records| records.iter().all(|(_, record)| decode_object(record.clone()).is_ok()));
         let Some(records) = records else { return Ok(Err(Refusal::LocalRecords)) };

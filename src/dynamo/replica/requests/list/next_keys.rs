@@ -39,7 +39,6 @@ impl Scan {
     }
 }
 
-#[derive(Default)]
 pub(in crate::dynamo::replica) struct NextKeys(Vec<Mutex<VecDeque<Scan>>>);
 
 impl NextKeys {

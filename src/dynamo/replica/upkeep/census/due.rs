@@ -8,7 +8,7 @@ use super::super::scan::{Chunk, Span, end_of};
 use super::rows::{Table, generation_prefix};
 use crate::dynamo::replica::index::{needs_pruning, needs_tombstone_gc};
 use crate::dynamo::replica::place::bucket_of;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::Object;
 use crate::protocol::merkle::{NO_EXPIRY_HOUR, hour_of};
@@ -160,7 +160,8 @@ pub(super) fn read(
 
 impl Upkeep<'_> {
     /// Reads a partition's due index after the row `after`, as [`read`] does. Has the index rebuilt if it is damaged.
-    pub(in crate::dynamo::replica) async fn due_keys(self,
+    pub(in crate::dynamo::replica) async fn due_keys(
+        self,
         partition: PartitionId,
         after: &Bytes,
         max: usize,

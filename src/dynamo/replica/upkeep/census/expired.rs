@@ -14,7 +14,7 @@ use super::super::scan::{Chunk, Span};
 use super::rows::{Table, generation_prefix};
 use super::sizes::{MAX_BUCKETS, Size};
 use crate::dynamo::replica::place::bucket_of;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::Object;
 use crate::protocol::types::{Bucket, PartitionId, Wall};
@@ -200,7 +200,8 @@ fn read(storage: &dyn Storage, span: &Span, now: Wall) -> Result<Chunk<Cursor>, 
 
 impl Upkeep<'_> {
     /// Deducts the values that have expired by now from the sizes of the buckets that `includes` selects.
-    pub(crate) async fn deduct_expired(self,
+    pub(crate) async fn deduct_expired(
+        self,
         partition: PartitionId,
         includes: impl Fn(&Bucket) -> bool,
     ) -> Result<(), ReplicaError> {
@@ -216,7 +217,8 @@ impl Upkeep<'_> {
     }
 
     /// Advances a cursor, unless another caller has. Returns its position if it is still behind `now`.
-    async fn deduct_chunk(self,
+    async fn deduct_chunk(
+        self,
         partition: PartitionId,
         prefix: Bytes,
         after: Bytes,

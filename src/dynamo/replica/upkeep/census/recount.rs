@@ -10,7 +10,7 @@ use super::super::scan::{Chunk, Limit, Span};
 use super::rows::Table;
 use super::{Contribution, Tally, Task, due};
 use crate::dynamo::replica::shard::Shard;
-use crate::dynamo::replica::{Upkeep, ReplicaError};
+use crate::dynamo::replica::{ReplicaError, Upkeep};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::decode_object;
 use crate::protocol::types::{PartitionId, Wall};
@@ -20,7 +20,8 @@ const KEYS_PER_STEP: usize = 1024;
 impl Upkeep<'_> {
     /// Returns the partitions whose census needs a scan.
     pub(crate) fn uncounted_partitions(self) -> Vec<PartitionId> {
-        self.replica.inner
+        self.replica
+            .inner
             .census
             .iter()
             .filter(|(_, tally)| tally.lock().needs_scan())
@@ -34,7 +35,8 @@ impl Upkeep<'_> {
     }
 
     /// Runs the scans that a partition's census needs. Calls `rest` with the time of each step.
-    pub(crate) async fn complete_census<R: Future<Output = ()>>(self,
+    pub(crate) async fn complete_census<R: Future<Output = ()>>(
+        self,
         partition: PartitionId,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
@@ -58,7 +60,8 @@ impl Upkeep<'_> {
 
     /// Reads the rows of a partition's census, and starts a recount if one is damaged. Calls `rest` with the time of each
     /// step but the last.
-    pub(crate) async fn scrub_census<R: Future<Output = ()>>(self,
+    pub(crate) async fn scrub_census<R: Future<Output = ()>>(
+        self,
         partition: PartitionId,
         rest: impl Fn(Duration) -> R,
     ) -> Result<(), ReplicaError> {
@@ -73,7 +76,10 @@ impl Upkeep<'_> {
                     Ok(Chunk { next: Some(next), .. }) => after = next,
                     Ok(_) => break,
                     Err(error) => {
-                        return self.replica.run(partition, move |shard| shard.recount_after(partition, &error)).await?;
+                        return self
+                            .replica
+                            .run(partition, move |shard| shard.recount_after(partition, &error))
+                            .await?;
                     }
                 }
                 rest(self.replica.inner.clock.now().since(began)).await;

@@ -42,7 +42,8 @@ impl Gc<'_> {
     /// Returns one page of GC candidates in the buckets selected by `includes_bucket`. `after` is empty or the last page's
     /// cursor. A tombstone is eligible if its last write and expiry are no later than `before`. If `few` is set, also lists
     /// entries to prune from version vectors with more than that many unused entries.
-    pub(crate) async fn deletions(self,
+    pub(crate) async fn deletions(
+        self,
         partition: PartitionId,
         after: Bytes,
         before: Wall,
@@ -54,7 +55,8 @@ impl Gc<'_> {
     }
 
     /// Like [`Self::deletions`], but leaves the objects that the census has not reached.
-    pub(crate) async fn counted_deletions(self,
+    pub(crate) async fn counted_deletions(
+        self,
         partition: PartitionId,
         after: Bytes,
         before: Wall,
@@ -113,7 +115,7 @@ impl Shard {
         for DueKey { row, stored, due, .. } in due {
             // Skip unreadable records; a read or scrub will quarantine them.
             let record = self.storage.get(Keyspace::Objects, &stored).ok().flatten();
-            let Some(record) = record.filter(|_| !self.health.is_quarantined(&stored)) else {
+            let Some(record) = (if self.health.is_quarantined(&stored) { None } else { record }) else {
                 found.others = true;
                 continue;
             };

@@ -53,11 +53,22 @@ impl TestReplica {
     }
 
     async fn mark_round(&self, key: &str, round: &GcRound) -> Result<(), GcMarkError> {
-        self.replica.gc().mark(place(key).partition, round.clone(), Some(LAYOUT), Arc::new(|_| true)).await.unwrap()
+        self.gc().mark(place(key).partition, round.clone(), Some(LAYOUT), Arc::new(|_| true)).await.unwrap()
+    }
+
+    fn gc(&self) -> Gc<'_> {
+        self.replica.gc()
+    }
+
+    /// Marks a first round for one deleted key.
+    async fn mark_key(&self, key: &str) -> GcRound {
+        let round = self.round(&[key], 1, Vec::new());
+        self.mark_round(key, &round).await.unwrap();
+        round
     }
 
     fn stage(&self, key: &str, round: &GcRound) -> Option<GcStage> {
-        self.replica.gc().rounds(place(key).partition).rounds.get(&round.id()).copied()
+        self.gc().rounds(place(key).partition).rounds.get(&round.id()).copied()
     }
 
     fn assert_consistent(&self) {
@@ -73,18 +84,17 @@ async fn gc_round_removes_tombstones_and_rejects_older_data() {
     let before = node.put("k", "v").await;
     assert_eq!(before.epoch, Epoch::FIRST);
     let deleted = node.delete("k").await;
-    let round = node.round(&["k"], 1, Vec::new());
-    node.mark_round("k", &round).await.unwrap();
-    assert_eq!(node.replica.gc().epoch(partition), round.id().epoch);
+    let round = node.mark_key("k").await;
+    assert_eq!(node.gc().epoch(partition), round.id().epoch);
     assert_eq!(node.receive("k", &before.object, Epoch::FIRST).await, Ok(true), "the tombstone supersedes it");
-    node.replica.gc().drain(partition, round.id().epoch).await.unwrap();
-    node.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    assert_eq!(node.replica.gc().sealed(partition), round.id().epoch);
+    node.gc().drain(partition, round.id().epoch).await.unwrap();
+    node.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    assert_eq!(node.gc().sealed(partition), round.id().epoch);
     assert_eq!(node.object("k").await, Some(deleted.clone()), "a sealed tombstone is still readable for recovery");
     let refused = node.receive("k", &before.object, Epoch::FIRST).await;
     assert!(matches!(refused, Err(ReplicaError::TooOld(_))), "{refused:?}");
-    assert_eq!(node.replica.gc().drop_round(partition, round.id()).await.unwrap(), Ok(1));
-    assert_eq!(node.replica.gc().drop_round(partition, round.id()).await.unwrap(), Ok(0), "dropping is idempotent");
+    assert_eq!(node.gc().drop_round(partition, round.id()).await.unwrap(), Ok(1));
+    assert_eq!(node.gc().drop_round(partition, round.id()).await.unwrap(), Ok(0), "dropping is idempotent");
     assert_eq!(node.object("k").await, None);
     assert_eq!(node.replica.storage().get(Keyspace::Objects, &place("k").stored).unwrap(), None);
     node.assert_consistent();
@@ -112,13 +122,13 @@ async fn every_gc_step_survives_power_loss() {
     for (step, stage) in [GcStage::Marked, GcStage::Sealed, GcStage::Dropped].into_iter().enumerate() {
         match stage {
             GcStage::Marked => node.mark_round("k", &round).await.unwrap(),
-            GcStage::Sealed => node.replica.gc().seal(partition, round.id()).await.unwrap().unwrap(),
-            GcStage::Dropped => assert_eq!(node.replica.gc().drop_round(partition, round.id()).await.unwrap(), Ok(1)),
+            GcStage::Sealed => node.gc().seal(partition, round.id()).await.unwrap().unwrap(),
+            GcStage::Dropped => assert_eq!(node.gc().drop_round(partition, round.id()).await.unwrap(), Ok(1)),
         }
         disk.crash(&Entropy::seeded(step as u64));
         node = start_replica(&disk);
         assert_eq!(node.stage("k", &round), Some(stage));
-        assert_eq!(node.replica.gc().epoch(partition), round.id().epoch);
+        assert_eq!(node.gc().epoch(partition), round.id().epoch);
         node.assert_consistent();
     }
     assert!(node.put("k", "w").await.object.siblings().len() == 1);
@@ -136,9 +146,9 @@ async fn mark_rejects_live_or_changed_objects() {
     node.put("k", "w").await;
     assert_eq!(node.mark_round("k", &deletion).await, Err(GcMarkError::Differs(vec![place("k").stored])));
     let partition = place("k").partition;
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::FIRST);
-    assert_eq!(node.replica.gc().seal(partition, deletion.id()).await.unwrap(), Err(NoSuchRound));
-    assert_eq!(node.replica.gc().drop_round(partition, deletion.id()).await.unwrap(), Err(NoSuchRound));
+    assert_eq!(node.gc().epoch(partition), Epoch::FIRST);
+    assert_eq!(node.gc().seal(partition, deletion.id()).await.unwrap(), Err(NoSuchRound));
+    assert_eq!(node.gc().drop_round(partition, deletion.id()).await.unwrap(), Err(NoSuchRound));
 }
 
 #[tokio::test]
@@ -147,8 +157,7 @@ async fn write_after_mark_keeps_its_context_when_tombstone_is_dropped() {
     let partition = place("k").partition;
     node.put("k", "v").await;
     let deleted = node.delete("k").await;
-    let round = node.round(&["k"], 1, Vec::new());
-    node.mark_round("k", &round).await.unwrap();
+    let round = node.mark_key("k").await;
     // A client that read "not found" writes without a context, creating a sibling of the tombstone.
     let mut request = node.request("k", "w");
     request.write.supersedes = Supersedes::Covered(crate::protocol::causality::VersionVector::new());
@@ -156,9 +165,9 @@ async fn write_after_mark_keeps_its_context_when_tombstone_is_dropped() {
     let concurrent = minting.versioned().await.unwrap();
     minting.durable().await.unwrap();
     assert_eq!(concurrent.object.siblings().len(), 2);
-    node.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    node.gc().seal(partition, round.id()).await.unwrap().unwrap();
     assert_eq!(node.object("k").await, Some(concurrent.object.clone()));
-    node.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    node.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
     let sent = node.object("k").await.unwrap();
     assert_eq!((sent.siblings().len(), sent.context()), (1, concurrent.object.context()));
     assert!(node.object("k").await.unwrap().context().covers_all(deleted.context()));
@@ -172,22 +181,21 @@ async fn new_store_imports_collected_dots_but_no_marked_round() {
     let partition = place("k").partition;
     let value = old.put("k", "v").await;
     let deleted = old.delete("k").await;
-    let round = old.round(&["k"], 1, Vec::new());
-    old.mark_round("k", &round).await.unwrap();
-    old.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    assert_eq!(old.replica.gc().export_gc_state(partition), None, "a round waits to be finished");
-    old.replica.gc().close_rounds(LAYOUT).await.unwrap();
+    let round = old.mark_key("k").await;
+    old.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    assert_eq!(old.gc().export_gc_state(partition), None, "a round waits to be finished");
+    old.gc().close_rounds(LAYOUT).await.unwrap();
     assert_eq!(old.stage("k", &round), Some(GcStage::Sealed), "a sealed round is not abandoned");
-    old.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    old.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
     let next = old.round(&[], 2, Vec::new());
     old.mark_round("k", &next).await.unwrap();
-    old.replica.gc().close_rounds(LAYOUT + 1).await.unwrap();
+    old.gc().close_rounds(LAYOUT + 1).await.unwrap();
     assert_eq!(old.stage("k", &next), None);
     let late = old.round(&[], 3, Vec::new());
     assert_eq!(old.mark_round("k", &late).await, Err(GcMarkError::OtherLayout(LAYOUT)), "the old layout is closed");
-    new.replica.gc().set_first_layout(LAYOUT + 1);
-    new.replica.gc().import_gc_state(partition, old.replica.gc().export_gc_state(partition).unwrap()).await.unwrap();
-    assert_eq!(new.replica.gc().epoch(partition), Epoch::of_layout(LAYOUT + 1), "ownership began with this layout");
+    new.gc().set_first_layout(LAYOUT + 1);
+    new.gc().import_gc_state(partition, old.gc().export_gc_state(partition).unwrap()).await.unwrap();
+    assert_eq!(new.gc().epoch(partition), Epoch::of_layout(LAYOUT + 1), "ownership began with this layout");
     assert!(matches!(new.receive("k", &value.object, Epoch::FIRST).await, Err(ReplicaError::TooOld(_))));
     assert_eq!(new.receive("k", &deleted, round.id().epoch).await, Ok(true));
     assert_eq!(new.object("k").await, None);
@@ -206,12 +214,11 @@ async fn write_after_gc_state_import_is_newer_than_client_context() {
     let deleted =
         crate::protocol::causality::write(&value, delete, ActorId(77), ahead, Stamp::default(), &rules).object;
     assert_eq!(old.receive("k", &deleted, Epoch::FIRST).await, Ok(true));
-    let round = old.round(&["k"], 1, Vec::new());
-    old.mark_round("k", &round).await.unwrap();
-    old.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    old.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
-    new.replica.gc().set_first_layout(LAYOUT + 1);
-    new.replica.gc().import_gc_state(partition, old.replica.gc().export_gc_state(partition).unwrap()).await.unwrap();
+    let round = old.mark_key("k").await;
+    old.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    old.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    new.gc().set_first_layout(LAYOUT + 1);
+    new.gc().import_gc_state(partition, old.gc().export_gc_state(partition).unwrap()).await.unwrap();
     let mut request = new.request("k", "again");
     request.write.supersedes = Supersedes::Covered(deleted.context().clone());
     let minted = new.replica.submit_write(request).unwrap().versioned().await.unwrap();
@@ -236,13 +243,13 @@ async fn gained_partition_rejects_data_read_before_the_layout() {
     let node = start_replica(&disk());
     let partition = place("k").partition;
     let object = start_replica(&disk()).put("k", "v").await.object;
-    node.replica.gc().follow_layout(4, [partition].into());
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::of_layout(4));
-    assert_eq!(node.replica.gc().sealed(partition), Epoch::FIRST, "nothing is collected here");
+    node.gc().follow_layout(4, [partition].into());
+    assert_eq!(node.gc().epoch(partition), Epoch::of_layout(4));
+    assert_eq!(node.gc().sealed(partition), Epoch::FIRST, "nothing is collected here");
     let older = Epoch(3 << 32 | 9);
     assert!(matches!(node.receive("k", &object, older).await, Err(ReplicaError::TooOld(_))));
     assert_eq!(node.receive("k", &object, Epoch::of_layout(4)).await, Ok(true));
-    node.replica.gc().follow_layout(4, BTreeSet::new());
+    node.gc().follow_layout(4, BTreeSet::new());
     assert_eq!(node.receive("k", &object, older).await, Ok(true), "the transfer has finished");
 }
 
@@ -254,31 +261,29 @@ async fn rolled_back_replica_resets_its_partition() {
     let value = behind.put("k", "v").await;
     whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
     whole.delete("k").await;
-    let round = whole.round(&["k"], 1, Vec::new());
-    whole.mark_round("k", &round).await.unwrap();
-    whole.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    whole.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
-    let sealed = whole.replica.gc().sealed(partition);
-    assert!(
-        behind.replica.gc().missed_sealed_epoch(partition, sealed) && !whole.replica.gc().missed_sealed_epoch(partition, sealed)
-    );
+    let round = whole.mark_key("k").await;
+    whole.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    whole.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    let sealed = whole.gc().sealed(partition);
+    assert!(behind.gc().missed_sealed_epoch(partition, sealed) && !whole.gc().missed_sealed_epoch(partition, sealed));
     let actor = value.dot.actor;
-    let transfer = whole.replica.gc().export_gc_state(partition).unwrap();
+    let transfer = whole.gc().export_gc_state(partition).unwrap();
     assert_eq!(
-        behind.replica.gc().import_gc_state(partition, transfer).await,
+        behind.gc().import_gc_state(partition, transfer).await,
         Err(ReplicaError::Syncing),
         "importing would hide the rollback"
     );
-    assert!(behind.replica.gc().missed_sealed_epoch(partition, sealed));
+    assert!(behind.gc().missed_sealed_epoch(partition, sealed));
     let before = behind.replica.health().resync_token(partition).expect("the partition is unsynced");
     assert_eq!(
         behind
-            .replica.gc()
-            .reset_partition(partition, whole.replica.gc().export_gc_state(partition).unwrap(), sealed, Arc::new(|_| true))
+            .replica
+            .gc()
+            .reset_partition(partition, whole.gc().export_gc_state(partition).unwrap(), sealed, Arc::new(|_| true))
             .await,
         Ok(1)
     );
-    assert!(!behind.replica.health().is_synced(partition) && !behind.replica.gc().missed_sealed_epoch(partition, sealed));
+    assert!(!behind.replica.health().is_synced(partition) && !behind.gc().missed_sealed_epoch(partition, sealed));
     assert!(
         !behind.replica.recovery().mark_synced(partition, before).await.unwrap(),
         "the reset invalidates earlier resync progress"
@@ -298,11 +303,10 @@ async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
     whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
     whole.delete("k").await;
     let partition = place("k").partition;
-    let round = whole.round(&["k"], 1, Vec::new());
-    whole.mark_round("k", &round).await.unwrap();
-    whole.replica.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    whole.replica.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
-    (whole.replica.gc().export_gc_state(partition).unwrap(), whole.replica.gc().sealed(partition))
+    let round = whole.mark_key("k").await;
+    whole.gc().seal(partition, round.id()).await.unwrap().unwrap();
+    whole.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    (whole.gc().export_gc_state(partition).unwrap(), whole.gc().sealed(partition))
 }
 
 #[tokio::test]
@@ -316,13 +320,16 @@ async fn reset_rejects_stale_epochs_before_deleting_data() {
         let seen = Arc::clone(&refused);
         // Called for each key just before it is deleted.
         let shared: BucketFn<bool> = Arc::new(move |_| {
-            assert!(replica.gc().missed_sealed_epoch(partition, sealed), "the rollback must stay detectable after a crash");
+            assert!(
+                replica.gc().missed_sealed_epoch(partition, sealed),
+                "the rollback must stay detectable after a crash"
+            );
             seen.store(replica.gc().sealed(partition) == sealed, Ordering::Release);
             true
         });
-        assert_eq!(node.replica.gc().reset_partition(partition, transfer, sealed, shared).await, Ok(1));
+        assert_eq!(node.gc().reset_partition(partition, transfer, sealed, shared).await, Ok(1));
         assert_eq!(refused.load(Ordering::Acquire), broken == "nothing");
-        assert_eq!(node.replica.gc().sealed(partition), sealed);
+        assert_eq!(node.gc().sealed(partition), sealed);
     }
 }
 
@@ -331,15 +338,15 @@ async fn each_rollback_safeguard_is_necessary() {
     let partition = place("k").partition;
     let node = start_with_bug(&disk(), bugs::STALE_REPLICA_ADOPTS_GC_STATE);
     let (transfer, sealed) = miss_gc_round(&node).await;
-    node.replica.gc().import_gc_state(partition, transfer).await.unwrap();
-    assert!(!node.replica.gc().missed_sealed_epoch(partition, sealed), "the injected bug hides the rollback");
+    node.gc().import_gc_state(partition, transfer).await.unwrap();
+    assert!(!node.gc().missed_sealed_epoch(partition, sealed), "the injected bug hides the rollback");
     assert!(node.object("k").await.is_some(), "the deleted value is readable");
 
     let node = start_with_bug(&disk(), bugs::RESET_KEEPS_RECOVERY_PROGRESS);
     let (transfer, _) = miss_gc_round(&node).await;
-    node.replica.gc().flag_rollback(partition).await.unwrap();
+    node.gc().flag_rollback(partition).await.unwrap();
     let resync_token = node.replica.health().resync_token(partition).unwrap();
-    node.replica.gc().reset_partition(partition, transfer, Epoch::FIRST, Arc::new(|_| true)).await.unwrap();
+    node.gc().reset_partition(partition, transfer, Epoch::FIRST, Arc::new(|_| true)).await.unwrap();
     assert!(
         node.replica.recovery().mark_synced(partition, resync_token).await.unwrap(),
         "the injected bug counts deleted data as resynced"
@@ -348,10 +355,9 @@ async fn each_rollback_safeguard_is_necessary() {
     let node = start_with_bug(&disk(), bugs::SEAL_WITHOUT_VERIFYING);
     node.put("k", "v").await;
     node.delete("k").await;
-    let round = node.round(&["k"], 1, Vec::new());
-    node.mark_round("k", &round).await.unwrap();
+    let round = node.mark_key("k").await;
     node.replica.quarantine_key(place("k")).await;
-    assert_eq!(node.replica.gc().seal(partition, round.id()).await, Ok(Ok(())), "the injected bug seals a quarantined key");
+    assert_eq!(node.gc().seal(partition, round.id()).await, Ok(Ok(())), "the injected bug seals a quarantined key");
 }
 
 /// GC state survives a power loss, so the replica's epochs remain valid.
@@ -359,20 +365,20 @@ async fn each_rollback_safeguard_is_necessary() {
 async fn unsynced_replica_exports_gc_state_unless_rolled_back() {
     let node = start_replica(&disk());
     let partition = place("k").partition;
-    node.replica.gc().follow_layout(4, [partition].into());
+    node.gc().follow_layout(4, [partition].into());
     let object = start_replica(&disk()).put("k", "v").await.object;
     node.replica.health().mark_unsynced(&**node.replica.storage(), &[partition], Batch::new()).unwrap();
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::of_layout(4));
-    assert!(node.replica.gc().export_gc_state(partition).is_some());
-    node.replica.gc().flag_rollback(partition).await.unwrap();
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::FIRST, "a rollback lowers the read epoch");
-    assert_eq!(node.replica.gc().export_gc_state(partition), None);
+    assert_eq!(node.gc().epoch(partition), Epoch::of_layout(4));
+    assert!(node.gc().export_gc_state(partition).is_some());
+    node.gc().flag_rollback(partition).await.unwrap();
+    assert_eq!(node.gc().epoch(partition), Epoch::FIRST, "a rollback lowers the read epoch");
+    assert_eq!(node.gc().export_gc_state(partition), None);
     // Data from another rolled-back replica is accepted only by a resync, which has queried all sealed epochs.
     let older = Epoch(3 << 32);
     assert!(matches!(node.receive("k", &object, older).await, Err(ReplicaError::TooOld(_))));
     assert_eq!(node.receive_as(MergeCause::Anew, "k", &object, older).await, Ok(true));
-    node.replica.gc().begin_ownership(partition, 4).await.unwrap();
-    node.replica.gc().refuse_before(partition, Epoch(3 << 32 | 7)).await.unwrap();
+    node.gc().begin_ownership(partition, 4).await.unwrap();
+    node.gc().refuse_before(partition, Epoch(3 << 32 | 7)).await.unwrap();
     for cause in [MergeCause::Repair, MergeCause::Anew, MergeCause::Mend] {
         let refused = node.receive_as(cause, "k", &object, older).await;
         assert!(matches!(refused, Err(ReplicaError::TooOld(_))), "data from before a sealed epoch is rejected");
@@ -385,16 +391,15 @@ async fn seal_waits_for_recovery_of_data_lost_since_mark() {
     let partition = place("k").partition;
     node.put("k", "v").await;
     node.delete("k").await;
-    let round = node.round(&["k"], 1, Vec::new());
-    node.mark_round("k", &round).await.unwrap();
+    let round = node.mark_key("k").await;
     node.replica.quarantine_key(place("k")).await;
-    assert_eq!(node.replica.gc().seal(partition, round.id()).await, Err(ReplicaError::Damaged));
+    assert_eq!(node.gc().seal(partition, round.id()).await, Err(ReplicaError::Damaged));
     let nothing = node.round(&[], 2, Vec::new());
     node.mark_round("k", &nothing).await.unwrap();
-    assert_eq!(node.replica.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "this round lists no quarantined key");
-    node.replica.gc().flag_rollback(partition).await.unwrap();
-    assert_eq!(node.replica.gc().seal(partition, round.id()).await, Err(ReplicaError::Syncing));
-    assert_eq!(node.replica.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "it is sealed already");
+    assert_eq!(node.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "this round lists no quarantined key");
+    node.gc().flag_rollback(partition).await.unwrap();
+    assert_eq!(node.gc().seal(partition, round.id()).await, Err(ReplicaError::Syncing));
+    assert_eq!(node.gc().seal(partition, nothing.id()).await, Ok(Ok(())), "it is sealed already");
 }
 
 /// Learning a newer layout does not make rolled-back data current.
@@ -404,27 +409,27 @@ async fn rollback_detection_uses_ownership_start_not_newest_layout() {
     let node = start_replica(&disk);
     let partition = place("k").partition;
     let sealed = Epoch(LAYOUT << 32 | 1);
-    node.replica.gc().follow_layout(LAYOUT + 1, BTreeSet::new());
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::of_layout(LAYOUT + 1));
-    assert!(node.replica.gc().missed_sealed_epoch(partition, sealed));
-    assert_eq!(node.replica.gc().unowned_epoch(partition), Epoch::FIRST, "current owners must reject this data");
-    node.replica.gc().flag_rollback(partition).await.unwrap();
-    assert_eq!(node.replica.gc().epoch(partition), Epoch::FIRST);
-    assert_eq!(node.replica.gc().export_gc_state(partition), None, "a rolled-back replica is not a transfer source");
-    node.replica.gc().begin_ownership(partition, LAYOUT + 1).await.unwrap();
-    assert!(!node.replica.gc().missed_sealed_epoch(partition, sealed), "ownership began after the seal");
+    node.gc().follow_layout(LAYOUT + 1, BTreeSet::new());
+    assert_eq!(node.gc().epoch(partition), Epoch::of_layout(LAYOUT + 1));
+    assert!(node.gc().missed_sealed_epoch(partition, sealed));
+    assert_eq!(node.gc().unowned_epoch(partition), Epoch::FIRST, "current owners must reject this data");
+    node.gc().flag_rollback(partition).await.unwrap();
+    assert_eq!(node.gc().epoch(partition), Epoch::FIRST);
+    assert_eq!(node.gc().export_gc_state(partition), None, "a rolled-back replica is not a transfer source");
+    node.gc().begin_ownership(partition, LAYOUT + 1).await.unwrap();
+    assert!(!node.gc().missed_sealed_epoch(partition, sealed), "ownership began after the seal");
     let other = PartitionId((partition.0 + 1) % 8);
-    assert!(node.replica.gc().missed_sealed_epoch(other, sealed));
-    let since = node.replica.gc().set_first_layout(LAYOUT + 1);
+    assert!(node.gc().missed_sealed_epoch(other, sealed));
+    let since = node.gc().set_first_layout(LAYOUT + 1);
     node.replica.persist_meta(vec![since]).await.unwrap();
-    assert!(!node.replica.gc().missed_sealed_epoch(other, sealed), "nothing here is older than that layout");
+    assert!(!node.gc().missed_sealed_epoch(other, sealed), "nothing here is older than that layout");
     disk.crash(&Entropy::seeded(5));
     let node = start_replica(&disk);
     assert!(
-        !node.replica.gc().missed_sealed_epoch(partition, sealed) && !node.replica.gc().missed_sealed_epoch(other, sealed),
+        !node.gc().missed_sealed_epoch(partition, sealed) && !node.gc().missed_sealed_epoch(other, sealed),
         "the start of ownership is durable"
     );
-    assert!(node.replica.gc().missed_sealed_epoch(partition, Epoch((LAYOUT + 1) << 32 | 1)));
+    assert!(node.gc().missed_sealed_epoch(partition, Epoch((LAYOUT + 1) << 32 | 1)));
 }
 
 #[tokio::test]
@@ -435,7 +440,7 @@ async fn replica_marks_missing_key_only_if_it_does_not_own_the_bucket() {
     owner.put("k", "v").await;
     owner.delete("k").await;
     let round = owner.round(&["k"], 1, Vec::new());
-    let marks = |owns: bool| other.replica.gc().mark(partition, round.clone(), Some(LAYOUT), Arc::new(move |_| owns));
+    let marks = |owns: bool| other.gc().mark(partition, round.clone(), Some(LAYOUT), Arc::new(move |_| owns));
     assert_eq!(marks(true).await.unwrap(), Err(GcMarkError::Differs(vec![place("k").stored])));
     assert_eq!(marks(false).await.unwrap(), Ok(()));
 }
@@ -450,21 +455,21 @@ async fn gc_scan_finds_tombstones_and_applies_grace_period() {
     let partition = place("b").partition;
     let entry = |key: &str| node.replica.storage().get(Keyspace::Index, &place(key).stored).unwrap().unwrap();
     assert_eq!([entry("a")[17] >> 7, entry("b")[17] >> 7], [0, 1], "earlier releases need the GC flag");
-    let found = |before| node.replica.gc().deletions(partition, Bytes::new(), before, Some(4), Arc::new(|_| true));
+    let found = |before| node.gc().deletions(partition, Bytes::new(), before, Some(4), Arc::new(|_| true));
     let all = found(Wall(u64::MAX)).await.unwrap();
     assert_eq!(all.ripe.iter().map(|listed| &listed.stored).collect::<Vec<_>>(), [&place("b").stored]);
-    let others = node.replica.gc().deletions(partition, Bytes::new(), Wall(u64::MAX), Some(4), Arc::new(|_| false));
+    let others = node.gc().deletions(partition, Bytes::new(), Wall(u64::MAX), Some(4), Arc::new(|_| false));
     assert_eq!(
         others.await.unwrap(),
         GcCandidates { others: true, ..GcCandidates::default() },
         "unselected buckets are skipped"
     );
     assert_eq!(found(Wall(0)).await.unwrap(), GcCandidates { young: 1, ..GcCandidates::default() });
-    assert!(node.replica.gc().may_hold_deletions(partition));
-    node.replica.gc().begin_gc_scan(partition);
-    assert!(!node.replica.gc().may_hold_deletions(partition));
+    assert!(node.gc().may_hold_deletions(partition));
+    node.gc().begin_gc_scan(partition);
+    assert!(!node.gc().may_hold_deletions(partition));
     node.put("b", "w").await;
-    assert!(!node.replica.gc().may_hold_deletions(partition), "a live value is not a GC candidate");
+    assert!(!node.gc().may_hold_deletions(partition), "a live value is not a GC candidate");
     node.delete("b").await;
-    assert!(node.replica.gc().may_hold_deletions(partition));
+    assert!(node.gc().may_hold_deletions(partition));
 }
