@@ -100,6 +100,7 @@ impl ChangeLogs {
             };
             all.insert(feed, ChangeLog::new(feed, trimmed, head));
         }
+
         let missed_gc = super::identity::per_partition(storage, meta_keys::MISSED_GC)?.into_iter().collect();
         Ok(Self {
             all: Mutex::new(all),
@@ -130,6 +131,7 @@ impl ChangeLogs {
         if active.is_empty() {
             return Appended::default();
         }
+
         let logged = changed.filter_map(|stored| {
             let log = active.get(bucket_name_of(stored)?)?;
             let (generation, key) = generation_and_key_of(stored)?;
@@ -140,6 +142,7 @@ impl ChangeLogs {
             return Appended::default();
         }
         logged.sort_by_key(|(log, _)| log.feed);
+
         let now = now();
         let records = logged.chunk_by(|a, b| a.0.feed == b.0.feed);
         Appended(records.map(|keys| self.add_record(keys[0].0, keys.iter().map(|(_, key)| *key), now, batch)).collect())
@@ -206,6 +209,7 @@ impl Replica {
         if logs.layout.load(Ordering::Acquire) == layout.version() {
             return;
         }
+
         let mut all = logs.all.lock();
         let active = layout.feeds().map(|(bucket, feed)| {
             let log = all.entry(feed).or_insert_with(|| ChangeLog::new(feed, logs.origin, logs.origin));
@@ -226,6 +230,7 @@ impl Replica {
         if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }
+
         let entry =
             (partition_key(meta_keys::MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
         self.persist_meta(vec![entry]).await?;

@@ -147,18 +147,21 @@ impl DiskSpaceTracker {
     /// Records a free-space measurement. `None` disables the reserve.
     pub(super) fn record_measurement(&self, space: Option<Space>) {
         *self.last.lock() = space;
+
         // Hysteresis of 5% of the reserve prevents flapping.
         let was_short = self.short.load(Ordering::Acquire);
         let kept = |space: Space| self.reserve.get().of(space.total);
         let edge = |space: Space| if was_short { kept(space) + kept(space) / 20 } else { kept(space) };
         let short = space.is_some_and(|space| space.free < edge(space));
         self.below_half_reserve.store(space.is_some_and(|space| space.free < kept(space) / 2), Ordering::Release);
+
         let amplification = if self.is_memory { 1 } else { WRITE_AMPLIFICATION };
         let left = space.map_or(u64::MAX, |space| space.free.saturating_sub(kept(space)) / amplification);
         self.left.store(left, Ordering::Release);
         let left_for_repairs = space.map_or(u64::MAX, |space| space.free.saturating_sub(kept(space) / 2));
         self.left_for_repairs.store(left_for_repairs, Ordering::Release);
         self.short.store(short, Ordering::Release);
+
         let Space { free, total } = space.unwrap_or(Space { free: 0, total: 0 });
         let reserve = self.reserve.get().of(total);
         let resource = if self.is_memory { "space in the in-memory store" } else { "disk space" };

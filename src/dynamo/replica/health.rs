@@ -72,6 +72,7 @@ impl Health {
                 }
             }
         }
+
         let count = AtomicUsize::new(unsynced.len());
         let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
         let marking = Mutex::new(());
@@ -202,6 +203,7 @@ impl Health {
                 problems.rolled_back.extend(partitions);
             }
         });
+
         for partition in partitions {
             extra.put(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, *partition), vec![self.flag(*partition)]);
         }
@@ -220,10 +222,12 @@ impl Health {
         if self.resync_token(partition).is_some_and(|last| last != resync_token) {
             return Ok(false);
         }
+
         let mut batch = Batch::new();
         batch.delete(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, partition));
         storage.flush()?;
         storage.commit(batch, Durability::Flush)?;
+
         self.change(|problems| {
             problems.unsynced.remove(&partition);
             problems.rolled_back.remove(&partition);
@@ -256,6 +260,7 @@ impl Health {
         if self.resync_token(partition) != Some(resync_token) {
             return Ok(());
         }
+
         let mut batch = Batch::new();
         batch.put(
             Keyspace::Meta,

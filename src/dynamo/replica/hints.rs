@@ -166,6 +166,7 @@ impl Shard {
                 (writable.and_then(|()| self.remove_hint(work, target, &stored, revision, why)), answer)
             }
         };
+
         match done {
             Ok(()) => Some(answer),
             Err(error) => {
@@ -216,6 +217,7 @@ impl Shard {
             self.metrics.hints.dropped(HintDropReason::Unreadable).inc();
             return self.mark_for_dropped_hint(work, stored);
         };
+
         let known = slot.after.take();
         let new = known.is_none();
         if new {
@@ -227,6 +229,7 @@ impl Shard {
                 return self.mark_for_dropped_hint(work, stored);
             }
         }
+
         slot.after = Some(match known {
             Some(snapshot) => snapshot.merged(left),
             None => left,
@@ -257,12 +260,14 @@ impl Shard {
                 && gc_state.is_some_and(|gc_state| hint.predates(gc_state.highest_known_sealed()))
         };
         let ends = |hint: &Hint| (any || hint.revision == revision) && (released || !hint.owed || is_rejected(hint));
+
         // Keep value hints during a snapshot: the target may have been copied before it received them.
         let copied = self.snapshotting.is_open() && !self.env.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT);
         let stays = |hint: &Hint| copied && hint.kept.is_some();
         if !slot.after.as_ref().is_some_and(|hint| ends(hint) && !stays(hint)) {
             return Ok(());
         }
+
         slot.after = None;
         match reason {
             HintEnd::Replayed => drop(self.metrics.hints.replayed.inc()),

@@ -369,6 +369,7 @@ impl Identity {
         if self.progress() > self.known_progress() && self.env.clock.now() < due {
             return Ok(None);
         }
+
         let _changing = self.changing.lock();
         let progress = self.progress() + 1;
         let mut batch = Batch::new();
@@ -421,6 +422,7 @@ impl Identity {
             batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, 0u64.to_be_bytes().to_vec());
         }
         self.storage.commit(batch, Durability::Flush)?;
+
         let mut current = self.write();
         current.set_incarnation(incarnation);
         if reason == Renewal::ClockReset {
@@ -429,6 +431,7 @@ impl Identity {
             current.era += 1;
         }
         drop(current);
+
         match reason {
             Renewal::RolledBack => {
                 warn!(incarnation = %self.label(), "the data directory was rolled back or copied; writing under a new incarnation")
@@ -484,10 +487,12 @@ impl Identity {
         let _changing = self.changing.lock();
         let generation = self.generation().max(generation.saturating_add(1));
         let progress = self.written_progress.load(Ordering::Acquire).max(progress.saturating_add(1));
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, meta_keys::PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
+
         *self.generation.write() = generation;
         self.written_progress.store(progress, Ordering::Release);
         self.known_progress.store(progress, Ordering::Release);
@@ -584,6 +589,7 @@ impl Identity {
         if now != era || mark <= held.until {
             return Ok(held);
         }
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, mark.0.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Os)?;

@@ -181,6 +181,7 @@ impl LocalIndex {
         if self.phase() == IndexPhase::Dropped {
             return Ok(());
         }
+
         let build = self.tallies.lock().build + 1;
         // The state comes first in the log, because writes stop maintaining the old tallies.
         let stored = self.store_state(storage, IndexPhase::default(), build);
@@ -238,6 +239,7 @@ impl LocalIndex {
         if is_expired && !self.keeps_expired_entries() {
             return Indexed::default();
         }
+
         let (_, key) = generation_and_key_of(stored).unwrap_or_default();
         let mut skipped = Skipped::default();
         let entries = self.codec.entries(key, object, &mut skipped);
@@ -269,6 +271,7 @@ impl LocalIndex {
         if tally.has_counted(stored) && values_of(old).eq(values_of(new)) && ExpiryPosition::of(stored, old) == expiry {
             return;
         }
+
         let mut old = self.derive(&tally, stored, old);
         let new = self.derive(&tally, stored, new);
         if tally.has_counted(stored) {
@@ -277,6 +280,7 @@ impl LocalIndex {
             // Any entry of the old object may be missing, so write all the new ones.
             old.entries.retain(|entry| !new.entries.contains(entry));
         }
+
         self.write_difference(changes, &old, &new);
         tally.next_expiry = expiry.map_or(tally.next_expiry, |expiry| expiry.at.min(tally.next_expiry));
         self.tallies.lock().set(partition, tally, &mut changes.batch);
@@ -305,6 +309,7 @@ impl IndexSet {
         if set.0.is_empty() {
             return Ok(set);
         }
+
         let is_current = storage
             .get(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN)?
             .is_some_and(|last| last[..] == boot.to_be_bytes());
@@ -312,6 +317,7 @@ impl IndexSet {
             let all = (Keyspace::Meta, Bytes::from_static(meta_keys::INDEX_TALLIES), end_of(meta_keys::INDEX_TALLIES));
             storage.commit_with_range_deletes(&[all], mark_tallies_current(boot), Durability::Os)?;
         }
+
         for index in set.iter() {
             let is_readable = index.tallies.lock().load(storage);
             if !is_readable {
@@ -440,6 +446,7 @@ impl LocalIndexes<'_> {
                     .await?;
             }
         }
+
         for index in layout.indexes() {
             if self.get(&index.bucket, index.id).is_none() {
                 let state = IndexState {

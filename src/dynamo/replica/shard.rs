@@ -496,7 +496,7 @@ impl Shard {
 
     pub(super) fn commit_failed(&self, failed: &StorageError) -> ReplicaError {
         self.enter_read_only(failed);
-        ReplicaError::ReadOnly(failed.to_string())
+        ReplicaError::from_commit(failed)
     }
 
     /// Commits a job's own batch. A failure makes the store read-only.
@@ -806,4 +806,10 @@ pub(super) struct CommitReplies {
     waiting: Vec<Waiter>,
     /// Whether the commit was flushed.
     result: Result<bool, ReplicaError>,
+}
+
+impl ReplicaError {
+    pub(super) fn from_commit(failed: &StorageError) -> Self {
+        Self::ReadOnly(failed.to_string())
+    }
 }

@@ -28,6 +28,7 @@ impl Replica {
             page.end_layout = 0;
             page.entries.iter_mut().for_each(|entry| entry.layout = 0);
         }
+
         let missed = logs.missed_gc.lock();
         let missed = missed.iter().filter(|(_, layout)| **layout >= request.missed_gc_since);
         let missed_gc = missed.map(|(partition, _)| partition.0).collect();
@@ -39,6 +40,7 @@ impl Replica {
         let Some(log) = logs.active_log(request.feed) else {
             return Ok(LogPage { status: LogStatus::UnknownFeed.into(), ..LogPage::default() });
         };
+
         // An uncommitted record hides the later ones, whose writes may have been acknowledged.
         let waits = request.wants_all_commits && !self.inner.buggify.injects(Bug::PageIgnoresHiddenRecords);
         let hidden_until = if waits { log.state.lock().pending.back().map(|record| record.end.offset) } else { None };
@@ -46,6 +48,7 @@ impl Replica {
         if request.start() != LogStart::After || hidden_until.is_some() {
             self.wait_for_prepared_commits().await?;
         }
+
         let (trimmed, head, end_layout) = {
             let state = log.state.lock();
             let next_layout = state.pending.front().map(|record| record.layout);
@@ -60,6 +63,7 @@ impl Replica {
             has_all_commits,
             ..LogPage::default()
         };
+
         match request.start() {
             LogStart::Oldest => Ok(LogPage { end: trimmed, end_layout: 0, ..at_head }),
             LogStart::After if request.after != head => self.scan_log(log, request.clone(), at_head).await,
@@ -104,6 +108,7 @@ impl Replica {
             let page = read_entries(StoredLog { storage, feed }, offset, &request, at_head).ok();
             if log.state.lock().trimmed.offset <= offset { page } else { None }
         });
+
         let LogPage { entries, end, .. } = page.await.ok()??;
         Some(LogGrowth {
             run: self.inner.change_logs.run,
@@ -143,12 +148,14 @@ fn read_log(
         }
         after = trimmed;
     }
+
     let exists = after.offset == 0 || after == trimmed || has_position(stored, after, page.head)?;
     if !exists && !buggify.breaks(bugs::FEED_TRUSTS_REWOUND_LOG) {
         // Whatever replaced the lost records was written after them.
         page.rewound = true;
         after = LogPosition { offset: 0, time: after.time.saturating_sub(2 * drift.as_millis() as u64) };
     }
+
     if after.offset == 0 {
         if trimmed.offset > 0 && trimmed.time >= after.time {
             return Ok(expired);

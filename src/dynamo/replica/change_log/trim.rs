@@ -47,6 +47,7 @@ impl Shard {
             (state.trimmed, state.head, state.pending.is_empty())
         };
         let before = trimmed;
+
         let stored = StoredLog { storage: &*self.storage, feed: log.feed };
         let mut batch = Batch::new();
         for record in stored.records(trimmed.offset, head.offset).take(CHUNK) {
@@ -64,6 +65,7 @@ impl Shard {
             batch.delete(Keyspace::Meta, key_of(log.feed, record.end.offset));
             trimmed = record.end;
         }
+
         let deleted = batch.changes().len();
         let is_gone = has_ended && is_idle && deleted < CHUNK;
         if is_gone {
@@ -73,6 +75,7 @@ impl Shard {
         } else {
             return Ok(false);
         }
+
         // Readers check this after their scan.
         log.state.lock().trimmed = trimmed;
         self.commit_now(batch, Durability::Os)?;

@@ -83,6 +83,7 @@ impl Hint {
         if flags & !(if *kind == BY_VALUE { OWED | REFERS } else { OWED }) != 0 {
             return None;
         }
+
         let (revision, rest) = rest.split_at_checked(16)?;
         let (since, rest) = rest.split_first_chunk()?;
         let owed = flags & OWED != 0;
@@ -98,6 +99,7 @@ impl Hint {
             _ if rest.is_empty() => None,
             _ => return None,
         };
+
         let refers = kept.is_none() || flags & REFERS != 0;
         Some(Self { owed, revision: Digest::from_slice(revision)?, since, kept, refers })
     }
@@ -116,6 +118,7 @@ impl Hint {
             half.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
             Digest(half)
         };
+
         let kept = match (self.kept, later.kept) {
             (Some(older), Some(newer)) => Some(HintedObject { epoch: older.epoch.min(newer.epoch), ..newer }),
             (older, newer) => newer.or(older),

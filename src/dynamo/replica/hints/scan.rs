@@ -72,6 +72,7 @@ impl<'a> HintScan<'a> {
             let middle = fails + (reads - fails) / 2;
             if self.is_unreadable_at(middle, 0) { fails = middle } else { reads = middle }
         }
+
         let mut low = if fails == last { within } else { 0 };
         let mut high = self.partitions;
         while high.saturating_sub(low) > 1 {

@@ -99,6 +99,7 @@ impl HintStats {
                 state.marked.insert(PartitionId(u32::from_be_bytes(*partition)), 0);
             }
         }
+
         let mut unreadable = BTreeMap::<StoreId, u64>::new();
         let mut gaps = 0;
         let mut doubtful = BTreeSet::new();
@@ -117,6 +118,7 @@ impl HintStats {
                 }
             }
         }
+
         if gaps > 0 {
             doubtful.extend((0..partitions).map(PartitionId));
         }
@@ -128,6 +130,7 @@ impl HintStats {
              acknowledged writes"
             );
         }
+
         let state = Mutex::new(state);
         let changes = watch::channel(0).0;
         let max_bytes = max_bytes.into();
@@ -282,6 +285,7 @@ impl State {
         if let Some(hinted) = kept(before) {
             decrement(&mut self.value_hints, &hinted);
         }
+
         let waiting = self.targets.entry(target).or_default();
         if let Some(before) = before {
             let bytes = hint_size(stored, before);
@@ -293,6 +297,7 @@ impl State {
             (waiting.keys, waiting.bytes) = (waiting.keys.saturating_sub(1), waiting.bytes.saturating_sub(bytes));
             (self.keys, self.bytes) = (self.keys.saturating_sub(1), self.bytes.saturating_sub(bytes));
         }
+
         if let Some(after) = after {
             let bytes = hint_size(stored, after);
             waiting.quorum_counted += u64::from(after.owed);
@@ -303,6 +308,7 @@ impl State {
             (waiting.keys, waiting.bytes) = (waiting.keys + 1, waiting.bytes + bytes);
             (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
         }
+
         if waiting.keys == 0 {
             self.targets.remove(&target);
         }

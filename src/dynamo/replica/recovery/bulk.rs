@@ -47,6 +47,7 @@ impl Recovery<'_> {
                 jobs.push(job);
             }
         }
+
         for requests in jobs {
             let job = || async {
                 self.replica.inject_overload()?;
@@ -73,6 +74,7 @@ impl Shard {
     ) -> BulkResult {
         // The job is alone in its batch, so nothing is loaded yet.
         *loaded = self.load_neighbours(requests).unwrap_or_default();
+
         let mut quarantined = 0;
         for request in requests {
             match self.merge(loaded, request) {

@@ -116,6 +116,7 @@ impl<'a> Recovery<'a> {
         if !self.can_compare(partition) {
             return Ok(None);
         }
+
         let mut read = MerkleReadResult::default();
         if wanted.tree {
             let params = params.clone();
@@ -196,10 +197,12 @@ impl<'a> Recovery<'a> {
         if !is_before_end(after) || through.as_ref().is_some_and(|through| through <= after) {
             return Ok(None);
         }
+
         let to = match through {
             Some(through) if is_before_end(through) => Included(&through[..]),
             _ => end.as_deref().map_or(Unbounded, Excluded),
         };
+
         let facts = self.key_facts(*partition);
         let mut next = None;
         for (count, entry) in (1..=CHUNK).zip(storage.scan(Keyspace::Index, Excluded(&after[..]), to)) {
@@ -209,6 +212,7 @@ impl<'a> Recovery<'a> {
             }
             self.replica.inner.metrics.upkeep.repair_scanned.inc();
             next = (count == CHUNK).then(|| stored.clone());
+
             let (Some((digest, hour)), Some(leaf)) =
                 (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
             else {

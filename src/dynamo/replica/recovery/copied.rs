@@ -74,6 +74,7 @@ impl CopiedStore {
             bytes = 0;
             to.commit(std::mem::take(&mut batch), Durability::Os).map(drop)
         };
+
         for range in ranges {
             for entry in scan_prefix(&*self.storage, Keyspace::Index, &range.front) {
                 let (stored, indexed) = entry?;
@@ -87,6 +88,7 @@ impl CopiedStore {
                 }
             }
         }
+
         to.commit(batch, Durability::Os)?;
         Ok(Self { storage: to, ..self })
     }

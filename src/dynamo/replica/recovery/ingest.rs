@@ -59,10 +59,12 @@ impl<'a> PageLoader<'a> {
         if page.is_empty() || self.stored < self.delay || !can_ingest {
             return self.merge(&page).await;
         }
+
         let page = Arc::new(page);
         let Some(run) = self.run_for(&page).await? else { return self.merge(&page).await };
         let Checked { rows, to_merge } = self.check(&run, &page).await?;
         self.merge_objects(&to_merge).await?;
+
         self.run = Some(Arc::clone(&run));
         let limit = self.stored.saturating_mul(GROWTH).min(MAX_RUN);
         let write = self.replica.upkeep().maintain(move |store| {
@@ -129,10 +131,12 @@ impl<'a> PageLoader<'a> {
         let Some(run) = self.run.take() else { return Ok(Pages::Stored) };
         let partition = run.lock().partition();
         let bytes = run.lock().bytes();
+
         let unfinished = Arc::clone(&run);
         if let Err(error) = self.replica.upkeep().maintain(move |store| unfinished.lock().finish_files(store)).await {
             return Ok(self.discard_run(&error));
         }
+
         let job = || {
             let run = Arc::clone(&run);
             self.replica.run(partition, move |shard| run.lock().ingest(shard))
@@ -140,6 +144,7 @@ impl<'a> PageLoader<'a> {
         if let Err(refusal) = self.replica.retry_if_overloaded(job).await?? {
             return Ok(self.discard_run(&refusal));
         }
+
         debug!(%partition, bytes, "ingested table files");
         self.stored = self.stored.saturating_add(bytes);
         if bytes < FIRST_DELAY * GROWTH {

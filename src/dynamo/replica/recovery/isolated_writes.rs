@@ -101,6 +101,7 @@ impl IsolatedWrites {
         if self.0.newest.lock().is_none() {
             return Ok(());
         }
+
         let name = name_of(&place.stored).map(|(id, generation)| (id.bucket, generation));
         let Some(name) = name.filter(|(bucket, _)| bucket.parent().is_none()) else { return Ok(()) };
         let _changing = self.0.changing.lock();
@@ -110,6 +111,7 @@ impl IsolatedWrites {
             None if self.0.marks.lock().len() >= MAX_MARKS => return Err(ReplicaError::Overloaded),
             _ => {}
         }
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, key_of(&name), wall.0.to_be_bytes().to_vec());
         shard.commit_now(batch, Durability::Os)?;
@@ -155,6 +157,7 @@ impl IsolatedWrites {
         if !self.0.marks.lock().iter().any(|(name, mark)| self.is_obsolete(replica, name, *mark)) {
             return Ok(());
         }
+
         let owner = replica.clone();
         let delete = move |shard: &Shard| {
             let this = owner.isolated_writes();

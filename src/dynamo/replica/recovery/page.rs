@@ -122,6 +122,7 @@ impl Recovery<'_> {
         let add = Arc::new(add);
         let add_scanned = Arc::clone(&add);
         let gc_states = Arc::clone(&self.states);
+
         let read = move |storage: &dyn Storage, span: &Span| {
             let records = span.read(storage, Keyspace::Objects, limit)?;
             let mut items = T::default();
@@ -132,6 +133,7 @@ impl Recovery<'_> {
             }
             Ok(Chunk { items, next: records.next })
         };
+
         let step = self.replica.upkeep().scan_step(span.clone(), read, move |shard, chunk| match chunk {
             Ok(chunk) if !shard.health.is_damaged(span.partition) => Ok(chunk),
             _ => {

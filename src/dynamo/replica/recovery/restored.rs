@@ -65,6 +65,7 @@ pub fn restore(
         }
     }
     storage.commit(batch, Durability::Os)?;
+
     let mut batch = Batch::new();
     for entry in storage.scan(Keyspace::Hints, Unbounded, Unbounded) {
         let (key, value) = entry?;

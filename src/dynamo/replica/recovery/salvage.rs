@@ -45,8 +45,10 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
         let (key, value) = entry?;
         copy(Keyspace::Meta, key, value)?;
     }
+
     let mut counts = copy_objects(from, to, grid)?;
     counts.unreadable_hint_ranges = scan_readable(from, Keyspace::Hints, |key, hint| copy(Keyspace::Hints, key, hint))?;
+
     let mut batch = Batch::new();
     batch.delete(Keyspace::Meta, meta_keys::CLEAN_SHUTDOWN);
     // The entries of secondary indexes and the change logs were left behind.
@@ -70,6 +72,7 @@ fn copy_objects(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Result<Salv
         malformed += u64::from(batch.is_none());
         batch.map_or(Ok(()), &mut copy)
     })?;
+
     // The scan skips some intact records around a corrupt block. The index has their keys.
     let index_gaps = scan_readable(from, Keyspace::Index, |stored, _| {
         if to.get(Keyspace::Index, &stored)?.is_none() {
@@ -81,6 +84,7 @@ fn copy_objects(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Result<Salv
         }
         Ok(())
     })?;
+
     if index_gaps > 0 {
         counts.uncounted_ranges = record_gaps + malformed;
     }
@@ -118,6 +122,7 @@ fn scan_readable(
             visit(key, value)?;
             continue;
         }
+
         skipped += 1;
         let is_readable = |key: &Vec<u8>| !matches!(scan(Included(key)).next(), Some(Err(_)));
         let Some(resume) = keys_beyond(&position).find(is_readable) else { break };

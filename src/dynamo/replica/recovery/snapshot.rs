@@ -213,6 +213,7 @@ impl<'a> Recovery<'a> {
         if self.replica.inner.blocking == Blocking::Inline {
             return Ok(work());
         }
+
         let (answer, answered) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
         // The caller may have stopped waiting.

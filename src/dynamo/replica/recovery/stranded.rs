@@ -78,6 +78,7 @@ impl RecordPage {
             Err(StorageError::Corrupt { .. }) => {}
             result => return result,
         }
+
         let mut page = Self::read(storage, Keyspace::Index, after, end)?;
         let mut bytes = 0;
         let mut count = 0;
@@ -235,6 +236,7 @@ impl StrandedKeys<'_> {
         if !object.is_live(self.0.identity().clock().time().earliest()) {
             return Ok(());
         }
+
         let buckets = Arc::clone(&self.0.inner.stranded);
         let store = move |shard: &Shard| {
             let key = key_of(&id.bucket, id.key.as_bytes());
@@ -302,6 +304,7 @@ fn discard_page(
     if export != Some(Export::Done) {
         return Ok(ControlFlow::Break(export.is_none()));
     }
+
     let page = RecordPage::read(&*shard.storage, Keyspace::Meta, after, &end_of(bucket.as_str().as_bytes()))?;
     let mut batch = Batch::new();
     page.records.iter().for_each(|(key, _)| batch.delete(Keyspace::Meta, key.clone()));

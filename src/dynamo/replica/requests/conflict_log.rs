@@ -71,6 +71,7 @@ impl ConflictLog {
         if !is_conflict || stored.is_register() || stored.is_mergeable() {
             return;
         }
+
         let mut entries = self.0.lock();
         let conflict = Conflict { key: key.into(), context_before: stored.context().clone(), at: now() };
         entries.bytes += conflict.bytes();

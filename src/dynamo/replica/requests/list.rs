@@ -171,12 +171,14 @@ impl Replica {
                 None => streams.push(partition),
             }
         }
+
         let end = wanted.range.is_plain().then(|| self.inner.next_keys.narrow(&mut streams, wanted)).flatten();
         streams.iter().for_each(|_| _ = merge.open(wanted.after.clone()));
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
         let mut page = Page { keys: Vec::with_capacity(piece), bytes: 0, dead: 0 };
         let mut loaded_bytes = 0;
+
         // On a slow disk, the merge must leave time to reach every partition, and then to load the first keys' records.
         let began = self.inner.clock.now();
         let defer_records_at = began + deadline.since(began) / 4;
@@ -232,10 +234,12 @@ impl Replica {
                 }
             }
         }
+
         let mut keys = page.keys;
         if wanted.records && keys.iter().any(|(.., listed)| wanted.lacks_record(listed)) {
             keys = self.load_deferred_records(keys, wanted, deadline, &mut listing).await?;
         }
+
         // Drop partial results of failed partitions. Also drop fully expired objects, to agree with replicas that have
         // removed them.
         let is_included = |partition: PartitionId, listed: &LocalListEntry| {
@@ -258,6 +262,7 @@ impl Replica {
         if health.is_healthy() {
             return None;
         }
+
         let prefix = query_prefix(partition, wanted);
         let damaged = health.quarantined().into_iter().any(|(_, stored)| {
             let key = stored.starts_with(&prefix).then(|| stored.slice(prefix.len() - wanted.prefix.len()..));
@@ -280,6 +285,7 @@ impl Replica {
         for stream in requested {
             by_thread.entry(stream.1.0 as usize % threads).or_default().push(stream);
         }
+
         let mut answers = Vec::with_capacity(by_thread.len());
         for group in by_thread.into_values() {
             let (answer, answered) = oneshot::channel();
@@ -290,6 +296,7 @@ impl Replica {
             self.send(partition, Op::Run(Box::new(job)))?;
             answers.push(answered);
         }
+
         let mut pieces = Vec::new();
         for answered in answers {
             pieces.extend(answered.await.map_err(|_| ReplicaError::Stopping)?);
@@ -365,6 +372,7 @@ impl Shard {
         } else {
             self.storage.scan(Keyspace::Index, from, to)
         };
+
         let scans_records = wanted.records && max >= MIN_SCANNED_RECORDS;
         let mut records = RecordScan(scans_records.then(|| self.storage.scan_records(from, to, wanted.range.reverse)));
         let mut dead = 0;
@@ -375,6 +383,7 @@ impl Shard {
                 self.next_keys.record(partition, prefix.clone(), wanted, behind, passed, is_complete);
             }
         };
+
         // Charge for the seek.
         budget.entries = budget.entries.saturating_sub(8);
         for (scanned, entry) in (1..).zip(entries) {
@@ -387,6 +396,7 @@ impl Shard {
                 remember(&passed, false);
                 return Ok((keys, None));
             }
+
             budget.entries = budget.entries.saturating_sub(1);
             if let Some(listed) = self.list_entry(partition, &stored, &entry, wanted, &mut records, budget)? {
                 dead += usize::from(listed.siblings == 0);
@@ -397,6 +407,7 @@ impl Shard {
                 return Ok((keys, Some(position())));
             }
         }
+
         remember(&passed, true);
         Ok((keys, None))
     }
@@ -414,6 +425,7 @@ impl Shard {
         if self.health.is_quarantined(stored) {
             return Err(ReplicaError::Damaged);
         }
+
         let indexed = index_visibility(entry);
         match indexed {
             Some((_, ListVisibility::Dead)) if !wanted.dead => return Ok(None),
@@ -435,6 +447,7 @@ impl Shard {
             },
             _ => {}
         }
+
         budget.entries = budget.entries.saturating_sub(READ_COSTS);
         let place = Place { partition, leaf: 0, stored: stored.clone() };
         let record = match records.advance_to(stored) {
@@ -446,12 +459,14 @@ impl Shard {
             return Err(self.quarantine(&place, "the key has an index entry but no record"));
         };
         budget.bytes = budget.bytes.saturating_sub(record.len());
+
         let digest = digest_of_record(&record);
         // The usual record needs no decoding, because the index's digest shows that it is intact.
         let has_plain_values = matches!(wanted.kind, Some(BucketKind::Siblings | BucketKind::LastWriteWins));
         if has_plain_values && indexed == Some((digest, ListVisibility::Lasts(1))) {
             return Ok(Some(LocalListEntry { digest, siblings: 1, expired: 0, record: Some(record) }));
         }
+
         let object = decode_object(record.clone()).map_err(|error| self.quarantine(&place, &error.to_string()))?;
         let (siblings, expired) = sibling_counts(&object, wanted.now);
         if siblings == 0 && !wanted.dead {

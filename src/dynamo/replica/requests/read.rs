@@ -89,6 +89,7 @@ impl Replica {
         if !self.can_serve_key(place) {
             return Some((Err(ReplicaError::Syncing), None));
         }
+
         let (found, digest) = self.cached(place)?;
         let found = self.hide_if_expired(place, found);
         let digest = found.as_ref().and(digest);
@@ -110,6 +111,7 @@ impl Replica {
         let Some((record, digest)) = self.inner.storage.get_cached_record(&place.stored)?.ok()? else {
             return Some((None, None));
         };
+
         let gc_states = &self.inner.gc_states;
         Some(if gc_states.filters_dots(place.partition) {
             (gc_states.filter_outgoing(place.partition, &place.stored, record), None)
@@ -141,6 +143,7 @@ impl Replica {
         {
             return Ok(found);
         }
+
         // Only the partition's storage thread may quarantine an unreadable key.
         let (answer, answered) = oneshot::channel();
         self.send(place.partition, Op::Read { place, answer })?;
@@ -153,6 +156,7 @@ impl Replica {
             Some((_, Some(digest))) if digest == expected => return Ok(DigestRead::Matches),
             cached => cached.map(|(found, _)| found).transpose()?,
         };
+
         let use_index = match &cached {
             Some(record) => record.as_ref().is_some_and(|record| record.len() >= LARGE_RECORD),
             None => !self.inner.digest_misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOAD_EVERY),
@@ -160,6 +164,7 @@ impl Replica {
         if use_index && self.indexed_digest(&place).await == Some(expected) {
             return Ok(DigestRead::Matches);
         }
+
         Ok(DigestRead::Loaded(match cached {
             Some(record) => record,
             None => self.read_after_miss(place).await?,
@@ -172,6 +177,7 @@ impl Replica {
         if !self.is_served_as_stored(place) {
             return None;
         }
+
         let entry = match self.inner.storage.get_cached(Keyspace::Index, &place.stored) {
             Some(entry) => entry.ok()?,
             None => self.inner.readers.get(Keyspace::Index, place).await?,

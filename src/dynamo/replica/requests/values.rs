@@ -53,6 +53,7 @@ impl Replica {
             ranges.extend(hints.filter_map(|hints| Range::of_prefix(Keyspace::Hints, hints)));
             ranges.extend(Range::of_prefix(Keyspace::Index, prefix.into()));
         }
+
         while !ranges.is_empty() {
             match self.run_read(PartitionId(0), move |storage| search(storage, ranges, live_at)).await?? {
                 Search::Found => return Ok(true),
@@ -76,6 +77,7 @@ fn search(storage: &dyn Storage, mut ranges: Vec<Range>, live_at: Option<Wall>) 
                 break;
             }
             steps += 1;
+
             let record = match keyspace {
                 Keyspace::Hints => {
                     Hint::decode(&entry).ok_or(ReplicaError::HintUnreadable)?.kept.map(|kept| kept.record)

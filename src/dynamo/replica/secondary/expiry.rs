@@ -37,6 +37,7 @@ impl CursorMove<'_> {
         if *self.budget == 0 || !is_counted {
             return Ok(());
         }
+
         if self.tally.expired_through.at > time { self.rewind(time) } else { self.advance(time) }?;
         self.index.tallies.lock().set(self.partition, self.tally, &mut self.changes.batch);
         self.changes.commit(Durability::Os)
@@ -76,6 +77,7 @@ impl CursorMove<'_> {
         let record = read_record(&*shard.storage, &place);
         *self.budget = self.budget.saturating_sub(record.iter().flatten().map(weight_of).fold(MIN_WEIGHT, usize::max));
         let object = decode_or_quarantine(shard, &place, record)?;
+
         let before = self.index.derive(&self.tally, &place.stored, &object);
         self.tally.expired_through = cursor;
         let after = self.index.derive(&self.tally, &place.stored, &object);

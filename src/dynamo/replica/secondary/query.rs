@@ -77,6 +77,7 @@ impl EntryScan {
             // The records get the other half of the time.
             self.scan(storage, entries, &|| clock.now() >= began + deadline.since(began) / 2)?;
         }
+
         while let Some((entry, place)) = self.unloaded.pop_front() {
             let listed = self.load_once(storage, place);
             self.bytes += listed.as_ref().map_or(0, |_| entry.len());
@@ -87,6 +88,7 @@ impl EntryScan {
                 break;
             }
         }
+
         if self.unloaded.is_empty() {
             self.listing.whole = self.scanned_through.clone();
         }
@@ -98,12 +100,14 @@ impl EntryScan {
         self.listing = Listing::default();
         self.bytes = 0;
         self.loaded.clear();
+
         let (from, to) = self.rows_after(self.wanted.after.clone());
         let mut rows = if self.wanted.range.reverse {
             storage.scan_reverse(Keyspace::Meta, Included(&from), Excluded(&to))
         } else {
             storage.scan(Keyspace::Meta, Included(&from), Excluded(&to))
         };
+
         let mut unwanted = 0;
         let mut bytes = 0;
         self.scanned_through = None;
@@ -155,6 +159,7 @@ impl EntryScan {
             self.unreadable.push(place);
             return None;
         };
+
         let (siblings, expired) = sibling_counts(&object, self.wanted.now);
         (siblings > 0).then(|| {
             self.bytes += record.len();
@@ -180,6 +185,7 @@ impl LocalIndexes<'_> {
         if !unable.is_empty() {
             return Ok(Listing { unable, ..Listing::default() });
         }
+
         let lists_all = inner.buggify.injects(Bug::QueryListsUnaskedPartitions);
         let mut scan = EntryScan {
             index,
@@ -195,6 +201,7 @@ impl LocalIndexes<'_> {
             scanned: 0,
             unreadable: Vec::new(),
         };
+
         // The time spreads the queries over the reader threads.
         let reader = PartitionId(wanted.now.0 as u32);
         loop {
@@ -204,11 +211,13 @@ impl LocalIndexes<'_> {
                 break;
             }
         }
+
         inner.metrics.indexes.scanned.inc_by(scan.scanned);
         let mut listing = scan.listing;
         if inner.buggify.injects(Bug::QueryEndsAtLastMatch) {
             listing.whole = listing.whole.and(listing.keys.last().map(|(position, _)| position.clone()));
         }
+
         // A drop, a resync or a quarantine may have begun during the scan.
         listing.unable = self.incomplete_partitions(&scan.index, partitions, wanted.now)?;
         for place in scan.unreadable {
@@ -233,10 +242,12 @@ impl LocalIndexes<'_> {
         {
             return Err(ReplicaError::Syncing);
         }
+
         let is_built = index.phase() == IndexPhase::Built || inner.buggify.injects(Bug::QueryUsesUnbuiltIndex);
         if !is_built || !inner.identity.may_vote() {
             return Err(ReplicaError::Syncing);
         }
+
         if inner.health.is_healthy() {
             return Ok(Vec::new());
         }

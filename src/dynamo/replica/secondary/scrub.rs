@@ -75,6 +75,7 @@ impl LocalIndex {
         if self.phase() == IndexPhase::Dropped {
             return Ok(0);
         }
+
         let storage = &*shard.storage;
         let mut changes = Changes::new(shard, Batch::new());
         let mut corrected = 0;
@@ -89,6 +90,7 @@ impl LocalIndex {
             }
             corrected += 1;
         }
+
         changes.commit(Durability::Os).map(|()| corrected)
     }
 }

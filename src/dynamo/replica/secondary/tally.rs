@@ -104,6 +104,7 @@ impl Tallies {
     pub(super) fn load(&mut self, storage: &dyn Storage) -> bool {
         let decode =
             |(row, tally): (Bytes, Bytes)| Some((u32::from_be_bytes(*row.last_chunk()?), Tally::decode(tally)?));
+
         for entry in self.rows().scan(storage, Keyspace::Meta) {
             let Some((partition, tally)) = entry.ok().and_then(decode) else { return false };
             self.insert(PartitionId(partition), tally);

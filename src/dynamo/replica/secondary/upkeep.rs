@@ -81,6 +81,7 @@ impl LocalIndex {
         if last.as_ref().is_some_and(|last| last <= after) {
             return Ok(());
         }
+
         // After an upgrade, only the tallies are missing.
         let has_entries = self.phase() == IndexPhase::Built && self.keeps_expired_entries();
         let span = self.keys_in(partition).after(after).through(last.as_ref());
@@ -88,6 +89,7 @@ impl LocalIndex {
         if !has_entries && !chunk.items.is_empty() && shard.health.disk_space().is_below_reserve() {
             return Err(ReplicaError::NoRoom);
         }
+
         let mut changes = Changes::new(shard, Batch::new());
         for (stored, record) in chunk.items {
             let place = Place { partition, leaf: 0, stored };
@@ -97,6 +99,7 @@ impl LocalIndex {
                 self.write_difference(&mut changes, &Indexed::default(), &indexed);
             }
         }
+
         tally.counted_through = chunk.next.or(last);
         self.tallies.lock().set(partition, tally, &mut changes.batch);
         changes.commit(Durability::Os)
@@ -143,6 +146,7 @@ impl LocalIndexes<'_> {
         let scanned = Arc::clone(index);
         let find_end = move |storage: &dyn Storage| scanned.scan_records(storage, grid, cursor, &mut |_, _| {});
         let end = self.0.run_read(PartitionId(0), find_end).await??;
+
         let whole = first..end.as_ref().map_or(grid.q(), |end| end.partition);
         let partial = end.map(|end| (PartitionId(end.partition), Some(Bytes::from(end.after))));
         let parts = whole.map(|partition| (PartitionId(partition), None)).chain(partial).collect();
@@ -165,6 +169,7 @@ impl LocalIndexes<'_> {
             by_thread[partition.0 as usize % threads].push((partition, item));
         }
         by_thread.retain(|items| !items.is_empty());
+
         let jobs = by_thread.into_iter().map(|items| {
             let index = Arc::clone(index);
             self.0.run(items[0].0, move |shard| shard.check_writable().and_then(|()| job(&index, shard, items)))
@@ -176,6 +181,7 @@ impl LocalIndexes<'_> {
     async fn remove(self, index: &Arc<LocalIndex>) -> Result<(), ReplicaError> {
         // A batch that was prepared before the drop could add an entry afterwards.
         self.0.wait_for_prepared_commits().await?;
+
         let dropped = Arc::clone(index);
         let job = move |shard: &Shard| {
             shard.check_writable()?;
@@ -188,6 +194,7 @@ impl LocalIndexes<'_> {
                 .then(|| rows.read(&*shard.storage, Keyspace::Meta, Limit::keys(REMOVED_PER_STEP)));
             let last = chunk.and_then(|chunk| chunk.ok()?.next);
             let Span { after, end, .. } = rows.through(last.as_ref());
+
             let mut changes = Changes::new(shard, Batch::new());
             changes.ranges.push((Keyspace::Meta, after, end));
             if last.is_none() {
@@ -197,6 +204,7 @@ impl LocalIndexes<'_> {
             }
             changes.commit(Durability::Os).map(|()| last.is_none())
         };
+
         if self.0.run(PartitionId(0), job).await?? {
             let others = self.all().into_iter().filter(|other| other.id != index.id);
             self.0.inner.indexes.store(Arc::new(others.collect()));

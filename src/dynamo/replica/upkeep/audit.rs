@@ -32,6 +32,7 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     let mut leaves: BTreeMap<Bytes, u128> = BTreeMap::new();
     let mut index: BTreeMap<Bytes, Bytes> =
         storage.scan(Keyspace::Index, Unbounded, Unbounded).collect::<Result<_, _>>()?;
+
     for entry in storage.scan(Keyspace::Objects, Unbounded, Unbounded) {
         let (stored, record) = entry?;
         let key = stored.escape_ascii();
@@ -55,9 +56,11 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
         }
         audit.records.insert(stored, record);
     }
+
     audit
         .wrong
         .extend(index.keys().map(|stored| format!("{}: an index entry without a record", stored.escape_ascii())));
+
     for entry in storage.scan(Keyspace::Merkle, Unbounded, Excluded(ROWS)) {
         let (leaf, sum) = entry?;
         let sum = sum.as_ref().try_into().map_or(0, u128::from_le_bytes);
@@ -67,6 +70,7 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
     }
     let missing = leaves.iter().filter(|(_, sum)| **sum != 0);
     audit.wrong.extend(missing.map(|(leaf, _)| format!("leaf {}: missing", leaf.escape_ascii())));
+
     audit.wrong.extend(audit_rows(storage, &audit.records)?);
     audit.wrong.extend(audit_indexes(storage, grid, &audit.records)?);
     Ok(audit)

@@ -101,6 +101,7 @@ impl Census {
             Ok(None) => {}
             Err(error) => warn!(%error, "cannot read the stored bucket sizes"),
         }
+
         let census = Self::empty(partitions);
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::CENSUS_RUN, boot.to_vec());
@@ -109,6 +110,7 @@ impl Census {
         if storage.scan(Keyspace::Merkle, all, all).next().is_none() {
             return storage.commit(batch, Durability::Os).map(|_| census);
         }
+
         info!("counting the stored keys in the background; bucket sizes, expiry and tombstone GC follow that scan");
         for (partition, tally) in census.iter() {
             let mut tally = tally.lock();
@@ -129,6 +131,7 @@ impl Census {
 
     fn load(storage: &dyn Storage, partitions: u32) -> Result<Self, StorageError> {
         let census = Self::empty(partitions);
+
         let load = |table: Table, apply: fn(&mut Tally, &[u8], Bytes)| {
             table.all().scan(storage, Keyspace::Merkle).try_for_each(|entry| {
                 let (row, value) = entry?;
@@ -141,6 +144,7 @@ impl Census {
         load(Table::Cursors, |tally, _, cursor| tally.counted_through = Some(cursor))?;
         load(Table::DoubtedLeaves, |tally, _, _| tally.doubts_leaves = true)?;
         load(Table::Sizes, |tally, prefix, sum| _ = tally.sizes.add(prefix, decode_sum(&sum)))?;
+
         if Table::Due.all().scan(storage, Keyspace::Merkle).next().is_some() {
             census.tallies.iter().for_each(|tally| tally.lock().tombstones = Tombstones::unloaded());
         }
@@ -206,6 +210,7 @@ impl Changes<'_> {
         if tally.counted_through.as_ref().is_some_and(|last| stored > last) {
             return;
         }
+
         if new.due.iter().flatten().any(|due| due.task != Task::Expire) {
             shard.gc_states.flag_candidates(partition);
         }
@@ -225,10 +230,12 @@ impl Changes<'_> {
                 self.batch.put(Keyspace::Merkle, row_of(new, Tombstones::add), Bytes::new());
             }
         }
+
         if old.expiring != new.expiring {
             self.replace_expiring(&mut tally.expired, stored, old.expiring, new.expiring);
         }
         drop(tally);
+
         if old.size == new.size {
             return;
         }
@@ -250,6 +257,7 @@ impl Changes<'_> {
         } else {
             Some(0)
         };
+
         let is_zero = unloaded.and_then(|unloaded| Some(tally()?.sizes.add(prefix, unloaded.wrapping_add(sum))));
         if is_zero == Some(true) {
             self.batch.delete(Keyspace::Merkle, row);

@@ -212,6 +212,7 @@ impl Upkeep<'_> {
             };
             self.replica.run(partition, switch).await??;
         }
+
         while self.replica.run(partition, move |shard| shard.continue_move(partition)).await?? {}
         self.replica.recovery().key_facts(partition).classes.moving.lock().remove(&span.after);
         Ok(())

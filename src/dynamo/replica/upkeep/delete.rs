@@ -81,6 +81,7 @@ impl Deletion {
     ) -> Result<Chunk<Vec<Self>>, StorageError> {
         let records =
             span.read_indexed_records(storage, STEP, &|stored, record| indexes.estimate_entries(stored, record))?;
+
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
             let record = record.ok();
@@ -92,6 +93,7 @@ impl Deletion {
             let (stored, entry) = entry?;
             found.entry(stored).or_default().0 = Some(entry);
         }
+
         let items = found.into_iter().map(|(stored, (entry, counted, record))| {
             Self::new(storage, grid, stored, entry.as_deref(), counted).with_record(record)
         });
@@ -167,6 +169,7 @@ impl Upkeep<'_> {
         let grid = self.replica.inner.grid;
         let indexes = self.replica.inner.indexes.load_full();
         let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, &indexes);
+
         let step = self.scan_step(span, read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
@@ -190,6 +193,7 @@ impl Upkeep<'_> {
         let covered = Arc::new(BTreeMap::from_iter(covered));
         let buckets: BucketFn<bool> = Arc::new(move |bucket| !spared(bucket));
         let whole = Span::of(partition).through(covered.keys().next_back());
+
         let mut next = Some(Bytes::new());
         let mut deleted = 0;
         while let Some(after) = next
@@ -237,6 +241,7 @@ impl Upkeep<'_> {
                 items.into_iter().map(|(stored, entry)| Deletion::new(storage, grid, stored, Some(&entry), uncounted));
             Ok(Chunk { items: items.collect::<Vec<_>>(), next })
         };
+
         let step = self.scan_step(old.after(&cursor.0), read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
             // Only a step from the start proves that no key has arrived behind the cursor.
@@ -327,6 +332,7 @@ impl Shard {
         if all().any(|object| object.counted.is_none()) {
             self.recount(partition)?;
         }
+
         let indexes = self.indexes.load();
         for Deletion { stored, element, counted, record, .. } in all() {
             indexes.update(&mut changes, partition, stored, record.as_ref(), &Object::new());
@@ -336,6 +342,7 @@ impl Shard {
                 None => changes.doubt_leaves(partition, stored),
             }
         }
+
         for run in runs {
             if let [first, .., last] = run
                 && run.len() >= MIN_RANGE_KEYS
@@ -350,6 +357,7 @@ impl Shard {
             }
         }
         changes.commit(Durability::Flush)?;
+
         let keys = all().map(|object| &object.stored);
         let quarantined: Vec<Bytes> = keys.filter(|stored| self.health.is_quarantined(stored)).cloned().collect();
         if !quarantined.is_empty() {

@@ -59,6 +59,7 @@ impl<'a> Upkeep<'a> {
         if !self.replica.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
+
         let now = self.replica.now();
         let grace = self.replica.inner.expiry_grace;
         let kept = first_retained_hour(now, grace);
@@ -71,6 +72,7 @@ impl<'a> Upkeep<'a> {
                 return Ok((0, None));
             }
         }
+
         let has_passed = |key: &DueKey, kept: u32| key.due.task == Task::Expire && key.due.time < kept.into();
         let is_due = move |key: &DueKey| {
             let time = holds.expiry_time(partition, key.bucket.as_str().as_bytes(), now);
@@ -81,6 +83,7 @@ impl<'a> Upkeep<'a> {
             is_due
         };
         let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
+
         let is_in_hour = |horizon, hour| u64::from(hour_of(horizon)) == hour;
         let (removed, yielded_at) = self
             .replica
@@ -102,6 +105,7 @@ impl<'a> Upkeep<'a> {
             empty.take(MAX_CLEARED_LEAVES).collect::<Result<Vec<_>, _>>()
         };
         let empty = self.replica.run_read(partition, find_empty).await??;
+
         self.replica
             .run(partition, move |shard| {
                 let mut changes = Changes::new(shard, Batch::new());
@@ -132,6 +136,7 @@ pub(crate) async fn expire_early(
     if !time.is_right() {
         return Ok(None);
     }
+
     let grace = short_grace(replica.max_clock_drift());
     let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
     let holds = Arc::clone(&replica.inner.expiry_holds);
@@ -141,6 +146,7 @@ pub(crate) async fn expire_early(
     if due.items.selected.is_empty() {
         return Ok(due.next);
     }
+
     let expire = move |shard: &Shard| shard.expire(partition, due.items.selected, &|horizon, _| is_past(horizon));
     let (_, yielded_at) = replica.run(partition, expire).await??;
     Ok(yielded_at.or(due.next))
@@ -173,12 +179,14 @@ impl Shard {
         let is_too_recent = |written: Stamp| {
             self.health.disk_space().is_memory() && written.wall() + short_grace(self.drift) > self.env.clock.wall()
         };
+
         let mut expired = Vec::new();
         let mut floor = Stamp::default();
         let mut bytes = 0;
         let indexes = self.indexes.load();
         let mut entries = 0;
         let mut yielded_at = None;
+
         for DueKey { row, stored, due, .. } in due {
             // Leave a key to the GC round that lists it, and an unreadable one to recovery.
             if gc_state.is_pending_candidate(&stored) || self.health.is_quarantined(&stored) {
@@ -216,6 +224,7 @@ impl Shard {
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             changes.batch.put(Keyspace::Meta, key, value);
         }
+
         self.forget_requests(floor);
         let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes)?;
         if dropped > 0 {

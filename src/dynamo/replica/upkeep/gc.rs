@@ -95,6 +95,7 @@ impl GcStates {
             })?;
             states.insert(partition, Arc::new(gc_state));
         }
+
         let since = match storage.get(Keyspace::Meta, meta_keys::GC_SINCE)? {
             None => 0,
             Some(version) => u64::from_be_bytes(version.as_ref().try_into().map_err(|_| {
@@ -105,6 +106,7 @@ impl GcStates {
                 )
             })?),
         };
+
         let none = (0..partitions).map(|_| AtomicBool::new(false)).collect();
         let any = AtomicBool::new(!states.is_empty());
         let since = AtomicU64::new(since);
@@ -336,6 +338,7 @@ impl Gc<'_> {
         self.states.closed.fetch_max(version, Ordering::AcqRel);
         // An in-flight mark may have missed the update, so wait for each storage thread's queue.
         self.replica.recovery().wait_for_queued_operations().await?;
+
         let marked: Vec<PartitionId> = {
             let states = self.states.read();
             states.iter().filter(|(_, gc_state)| gc_state.is_marked()).map(|(partition, _)| *partition).collect()
@@ -518,12 +521,14 @@ impl Gc<'_> {
     ) -> Result<u64, ReplicaError> {
         self.restart_resync(partition).await?;
         self.replica.record_lost_entries(partition).await?;
+
         // Data merged from now on is kept, so reject stale data first. The marked epoch is unchanged, so a crash does
         // not hide the rollback.
         if !self.replica.inner.buggify.breaks(bugs::RESET_ACCEPTS_SEALED_EPOCHS) {
             let sealed = sealed.max(transfer.sealed());
             self.update_gc_state(partition, move |_, gc_state| gc_state.refuse_before(sealed)).await?;
         }
+
         self.replica.upkeep().renew_ownership_ids(vec![partition]).await?;
         let deleted = self.replica.upkeep().forget(partition, shared).await?;
         self.update_gc_state(partition, move |_, gc_state| gc_state.apply_transfer(transfer)).await?;
@@ -616,6 +621,7 @@ impl Shard {
         batch.put(Keyspace::Meta, partition_key(meta_keys::GC_STATES, partition), gc_state.encode());
         let durability = if unflushed { Durability::Os } else { durability };
         self.commit_now(batch, durability)?;
+
         self.gc_states.set(partition, gc_state);
         self.chunk_reads.invalidate_partition(partition);
         // Advance the progress counter so that peers can detect a rollback to before this step.
@@ -658,6 +664,7 @@ impl Shard {
         if !gone {
             return None;
         }
+
         let object =
             decode_object(record.clone()).ok().filter(|object| !object.has_promise() && !object.is_locked())?;
         let written = context.greatest_stamp().map(|stamp| stamp.wall() + object.extra_gc_grace());
@@ -671,6 +678,7 @@ impl Shard {
         let before = self.gc_states.of(partition).unwrap_or_default();
         let mut gc_state = (*before).clone();
         let Ok(listed) = gc_state.drop_round(id) else { return Ok(Err(NoSuchRound)) };
+
         let (mut loaded, mut floor): (BTreeMap<Bytes, Loaded>, Stamp) = Default::default();
         let mut dropped = 0;
         let mut retired = 0;
@@ -692,9 +700,11 @@ impl Shard {
             let class = self.classes.of(&bucket_prefix_of(stored));
             self.charge_space(entry.put(left, &place, class));
         }
+
         if gc_state == *before {
             return Ok(Ok(0));
         }
+
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         self.forget_requests(floor);
         let touched = loaded.values().filter(|entry| entry.is_dirty()).count() as u64;
@@ -703,6 +713,7 @@ impl Shard {
             batch.put(Keyspace::Meta, key, value);
         }
         self.commit_gc_state(partition, gc_state, batch, Durability::Flush)?;
+
         self.identity.raise_gc_watermark(partition, floor);
         self.metrics.collect.dropped.inc_by(dropped);
         self.metrics.collect.retired.inc_by(retired);

@@ -87,6 +87,7 @@ impl LeafSums {
             Some(element) => sums.add(stored, element),
             None => sums.unknown.extend(leaf_of_key(grid, stored)),
         };
+
         let next = match span.read(storage, Keyspace::Index, Limit::keys(keys)) {
             Ok(chunk) => {
                 chunk.items.iter().for_each(|(stored, entry)| add(stored, index_digest(entry)));
@@ -193,6 +194,7 @@ impl Upkeep<'_> {
     ) -> Result<Arc<Mutex<LeafScan>>, ReplicaError> {
         let scan = LeafScan::new(span);
         let scan = self.replica.run(span.partition, move |shard| shard.leaf_scans.add(scan)).await?;
+
         let grid = self.replica.inner.grid;
         let mut after = Bytes::new();
         loop {
@@ -338,6 +340,7 @@ impl Shard {
         is_unexplained: bool,
     ) -> Result<u64, ReplicaError> {
         self.check_writable()?;
+
         let mut batch = Batch::new();
         let mut readable = 0_u64;
         for leaf in leaves {
@@ -348,6 +351,7 @@ impl Shard {
                 readable += u64::from(stored.is_ok());
             }
         }
+
         let wrong = batch.changes().len() as u64;
         if readable > 0 && is_unexplained && !self.census.doubts_leaves(partition) {
             error!(%partition, wrong = readable, "Merkle leaves did not match their objects and were recomputed; \
@@ -357,6 +361,7 @@ impl Shard {
         if wrong > 0 && !self.census.doubts_leaves(partition) {
             warn!(%partition, wrong, "rewriting Merkle leaves");
         }
+
         Changes::new(self, batch).commit(Durability::Flush)?;
         Ok(wrong)
     }

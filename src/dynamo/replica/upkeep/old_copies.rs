@@ -62,6 +62,7 @@ fn find_buckets(shard: &Shard, searches: &mut Vec<Search>) -> Result<Vec<OldBuck
             searches.pop();
             continue;
         };
+
         let keys = Span::of_prefix(rest.partition, bucket_prefix_of(&first));
         let follows_previous = found.last().is_some_and(|previous| previous.keys.end == rest.after);
         rest.after = keys.end.clone();
@@ -88,8 +89,10 @@ fn delete_buckets(shard: &Shard, buckets: &[OldBucket]) -> Result<(), ReplicaErr
         changes.doubt_leaves(keys.partition, first);
         indexes.uncount_bucket(keys.partition, first, &mut changes.batch);
     }
+
     changes.commit(Durability::Os)?;
     buckets.iter().for_each(|bucket| indexes.expect_surplus(&bucket.first));
+
     let quarantined = shard.health.quarantined().into_iter().map(|(_, stored)| stored);
     let deleted: Vec<Bytes> =
         quarantined.filter(|stored| buckets.iter().any(|bucket| bucket.keys.contains(stored))).collect();

@@ -223,6 +223,7 @@ impl Upkeep<'_> {
         let watched = self.replica.run(partition, move |shard| shard.chunk_reads.add(watched)).await?;
         let (chunk, read, span) =
             self.replica.run_read(partition, move |storage| (read(storage, &span), read, span)).await?;
+
         let step = move |shard: &Shard| {
             let is_outdated = |chunk: &Chunk<T>| watched.lock().0.end < span.through(chunk.next.as_ref()).end;
             let chunk = if chunk.as_ref().is_ok_and(is_outdated) { read(&*shard.storage, &span) } else { chunk };

@@ -157,6 +157,7 @@ impl Upkeep<'_> {
                 return Ok(done);
             }
         }
+
         let (mut done, doubtful) = self.replica.run(partition, move |shard| shard.scrub(&span)).await??;
         if !doubtful.is_empty() {
             done.leaves_mended = self.correct_leaves(partition, Suspects::Damaged(&doubtful), no_rest).await?;
@@ -171,6 +172,7 @@ fn scrub_if_intact(storage: &dyn Storage, grid: Grid, classes: &Classes, span: &
     let records = span.read(storage, Keyspace::Objects, Limit { keys: KEYS, bytes: BYTES }).ok()?;
     let mut done = Scrubbed { keys: records.items.len() as u64, next: records.next, ..Scrubbed::default() };
     let mut sums = LeafSums::default();
+
     for (stored, record) in records.items {
         let (indexed, entry) = entries.next()?.ok()?;
         done.bytes += record.len() as u64;
@@ -181,6 +183,7 @@ fn scrub_if_intact(storage: &dyn Storage, grid: Grid, classes: &Classes, span: &
         }
         sums.add(&stored, Element::new(&stored, leaf_of_key(grid, &stored)?, &digest, hour));
     }
+
     done.leaves = sums.to_leaves(span.partition, |prefix| classes.of(prefix));
     (done.next.is_some() || entries.next().is_none()).then_some(done)
 }
@@ -204,12 +207,14 @@ impl Shard {
         for stored in records.keys() {
             listed.entries.entry(stored.clone()).or_insert(Entry::Missing);
         }
+
         if done.gap && !self.env.buggify.breaks(bugs::SCRUB_IGNORES_DAMAGE) {
             error!(%partition, "scrub found a range whose keys are unreadable; resyncing the partition from the other replicas");
             self.health
                 .mark_unsynced(&*self.storage, &[partition], Batch::new())
                 .map_err(|failed| self.commit_failed(&failed))?;
         }
+
         let mut batch = Batch::new();
         let mut alone = 0;
         let mut doubtful = BTreeSet::new();
@@ -231,6 +236,7 @@ impl Shard {
                     read
                 }
             };
+
             match self.verify_record(&place, entry, record) {
                 Ok((digest, hour, rewritten)) => {
                     if let Some(rewritten) = rewritten {
@@ -266,6 +272,7 @@ impl Shard {
                 break;
             }
         }
+
         // No write can run during this job, so one new ownership ID covers all quarantined keys.
         if isolated && done.disagreed == 0 {
             self.renew_ownership_id(partition);
@@ -276,6 +283,7 @@ impl Shard {
              anti-entropy");
             self.handle_possible_loss(partition, &mut batch)?;
         }
+
         if !batch.is_empty() {
             warn!(%partition, entries = done.index_mended + done.disagreed, "rebuilding index entries from their records");
             self.commit_now(batch, Durability::Flush)?;
@@ -299,6 +307,7 @@ impl Shard {
                 break;
             }
         }
+
         done.bytes += bytes as u64;
         done.next = cut.or(done.next.take());
         records
@@ -320,6 +329,7 @@ impl Shard {
             Ok(None) => return Err(Some("the key has an index entry but no record".to_owned())),
             Err(error) => return Err(Some(error.to_string())),
         };
+
         let digest = digest_of_record(&record);
         let object = decode_object(record).map_err(|error| Some(format!("the record cannot be decoded: {error}")))?;
         let hour = hour_of(object.horizon());

@@ -201,6 +201,7 @@ impl Run {
                 checked.to_merge.push(request.clone());
                 continue;
             }
+
             loaded.insert(request.place.stored.clone(), Loaded::default());
             shard.merge(&mut loaded, request)?;
             let Some((stored, entry)) = loaded.pop_first() else { continue };
@@ -250,6 +251,7 @@ impl Run {
         let records = local_records(shard, &self.first, &self.last, MAX_LOCAL_RECORDS)
             .filter(|records| records.iter().all(|(_, record)| decode_object(record.clone()).is_ok()));
         let Some(records) = records else { return Ok(Err(Refusal::LocalRecords)) };
+
         shard.identity.advance_progress().map_err(|error| shard.commit_failed(&error))?;
         let intent = Intent { first: self.first.clone(), last: self.last.clone(), records };
         let mut changes = Changes::new(shard, Batch::new());
@@ -296,6 +298,7 @@ impl Run {
         let mut changes = Changes::new(shard, Batch::new());
         intent.remove(&mut changes.batch);
         shard.leads.restart();
+
         let mut merged = BTreeMap::new();
         // These leave the census first, because both copies of a key can have the same row.
         for Conflict { stored, local: Version { mut object, element }, mut ingested } in conflicts {
@@ -306,12 +309,14 @@ impl Run {
             ingested.put(object, &Place { partition, leaf: element.leaf, stored: stored.clone() }, self.class);
             merged.insert(stored, ingested);
         }
+
         for (&(hour, leaf), &value) in &self.leaves {
             changes.add_to_leaf(partition, &self.first, Element { hour, leaf, value });
         }
         for (stored, contribution) in &self.counted {
             changes.replace(partition, stored, Contribution::default(), *contribution);
         }
+
         Changes::new(shard, shard.batch_of(merged, changes.into_batch())).commit(Durability::Flush)?;
         shard.metrics.upkeep.ingested.inc_by(self.fingerprints.len() as u64);
         Ok(())

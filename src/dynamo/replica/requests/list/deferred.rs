@@ -35,6 +35,7 @@ impl Replica {
         let mut page = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         let mut jobs = 0;
+
         for (index, (partition, key, entry)) in keys.iter().enumerate() {
             let loaded = &mut loaded_by_thread[thread_of(*partition)];
             if wanted.lacks_record(entry) && loaded.is_empty() {
@@ -51,6 +52,7 @@ impl Replica {
                 *loaded = self.run(*partition, move |shard| shard.load_list_entries(next, &wanted)).await?;
                 jobs += 1;
             }
+
             let deferred = if wanted.lacks_record(entry) { loaded.pop_front() } else { None };
             match deferred.unwrap_or_else(|| Ok(Some(entry.clone()))) {
                 Ok(Some(entry)) => {

@@ -79,6 +79,7 @@ impl NextKeys {
             bytes <= MAX_BYTES
         };
         let (dropped, kept) = keys.split_at(keys.len() - keys.iter().rev().take_while(fits).count());
+
         // This scan continues the one that had led to it.
         scans.retain(|scan| scan.next(wanted, after).is_none());
         scans.truncate(MAX_SCANS - 1);
@@ -99,6 +100,7 @@ impl NextKeys {
         let next: Vec<Option<Option<Bytes>>> = partitions.iter().map(next_in).collect();
         let mut known: Vec<&Bytes> = next.iter().flatten().flatten().collect();
         let end = (known.len() > wanted.keys).then(|| (*known.select_nth_unstable(wanted.keys).1).clone());
+
         let is_needed = |next: &Option<Option<Bytes>>| match next {
             None => true,
             Some(next) => next.as_ref().is_some_and(|next| end.as_ref().is_none_or(|end| next <= end)),

@@ -19,6 +19,7 @@ pub(in crate::dynamo::replica) fn audit_rows(
     if !rows::are_current(storage, &storage.get(Keyspace::Meta, meta_keys::BOOT_ID)?.unwrap_or_default())? {
         return Ok(Vec::new());
     }
+
     let read = |table: Table| table.all().scan(storage, Keyspace::Merkle).collect::<Result<BTreeMap<_, _>, _>>();
     let cursors = read(Table::Cursors)?;
     let sizes = read(Table::Sizes)?.into_iter().chain(read(Table::Expiring)?).map(|(row, sum)| (row, decode_sum(&sum)));
@@ -28,6 +29,7 @@ pub(in crate::dynamo::replica) fn audit_rows(
         let sum = surplus.entry(row).or_default();
         *sum = sum.wrapping_sub(amount);
     };
+
     for (stored, record) in records {
         let cursor = stored.get(..size_of::<u32>()).and_then(|partition| cursors.get(&Table::Cursors.row(partition)));
         if cursor.is_none_or(|last| stored <= last)
@@ -39,6 +41,7 @@ pub(in crate::dynamo::replica) fn audit_rows(
             due.into_iter().flatten().for_each(|due| subtract(due.row(stored), 1));
         }
     }
+
     let wrong = surplus.into_iter().filter(|(_, sum)| *sum != 0);
     Ok(wrong.map(|(row, _)| format!("census row {}: does not match the records", row.escape_ascii())).collect())
 }

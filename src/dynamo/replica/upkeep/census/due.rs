@@ -66,6 +66,7 @@ impl Due {
         if !needs_pruning(object) {
             return None;
         }
+
         let oldest = object.unused_entries().map(|entry| entry.stamp).min()?;
         let next = object.context().iter().map(|entry| entry.stamp).filter(|stamp| *stamp > oldest).min()?;
         let unused = u8::try_from(object.unused_entries().count()).unwrap_or(u8::MAX);

@@ -96,6 +96,7 @@ impl Upkeep<'_> {
                 Some(mut tally) if tally.counted_through == Some(after) => tally.counted_through = next.clone(),
                 _ => return Ok(()),
             }
+
             let mut changes = Changes::new(shard, Batch::new());
             for (stored, contribution) in items {
                 changes.count(partition, &stored, Contribution::default(), contribution);
@@ -156,6 +157,7 @@ impl Shard {
             }
             _ => return Ok(()),
         }
+
         self.census.scan_needed.notify_one();
         let mut changes = Changes::new(self, Batch::new());
         for table in Table::BY_GENERATION {

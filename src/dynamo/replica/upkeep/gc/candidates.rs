@@ -78,6 +78,7 @@ impl Gc<'_> {
             };
             is_wanted && key.due.time <= before.0 && includes(&key.bucket)
         };
+
         let due = self.replica.upkeep().due_keys(partition, &after, MAX_RECORDS_PER_JOB, is_due).await?;
         let DueKeys { selected, skipped } = due.items;
         let mut found = if selected.is_empty() {
@@ -86,6 +87,7 @@ impl Gc<'_> {
             self.replica.run(partition, move |shard| shard.check_candidates(selected, before, few)).await?
         };
         found.next = found.next.or(due.next);
+
         if is_expiry_row(&after) {
             return Ok(found);
         }
@@ -96,6 +98,7 @@ impl Gc<'_> {
                 Task::Collect | Task::Prune(_) => found.others = true,
             }
         }
+
         if found.young > 0 && found.next.is_none() {
             let count = self.replica.upkeep().count_tombstones(partition, before, &*includes_bucket);
             found.young = found.young.max(count.total - count.ripe);
@@ -119,6 +122,7 @@ impl Shard {
                 found.others = true;
                 continue;
             };
+
             let tombstone = self.gc_entry(stored.clone(), &record);
             let candidate = match (due.task, tombstone) {
                 (Task::Collect, Some((candidate, since))) if since <= before => Some(candidate),
@@ -136,6 +140,7 @@ impl Shard {
                     (!dots.is_empty()).then_some(GcCandidate { stored, digest: None, dots })
                 }
             };
+
             if let Some(candidate) = candidate {
                 found.bytes += record.len() as u64;
                 found.ripe.push(candidate);
