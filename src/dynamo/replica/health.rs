@@ -61,33 +61,27 @@ impl Health {
     /// Loads the unsynced flags and measures free disk space.
     pub(super) fn open(storage: &dyn Storage, reserve: Reserve) -> Result<Self, StorageError> {
         let mut unsynced = BTreeMap::new();
-        let mut forgetful = BTreeSet::new();
+        let mut rolled_back = BTreeSet::new();
         for entry in meta_keys::scan(storage, meta_keys::UNSYNCED) {
             let (key, value) = entry?;
             if let Ok(partition) = key[meta_keys::UNSYNCED.len()..].try_into() {
                 let partition = PartitionId(u32::from_be_bytes(partition));
                 unsynced.insert(partition, 0);
                 if value.first() == Some(&FLAG_ROLLED_BACK) {
-                    forgetful.insert(partition);
+                    rolled_back.insert(partition);
                 }
             }
         }
 
-        let count = AtomicUsize::new(unsynced.len());
-        let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
-        let marking = Mutex::new(());
-        let read_only = AtomicBool::new(false);
-        let changes = watch::channel(0).0;
-        let tracker = DiskSpaceTracker::open(storage, reserve);
         Ok(Self {
-            problems,
-            count,
-            marking,
-            read_only,
+            count: AtomicUsize::new(unsynced.len()),
+            problems: Mutex::new(HealthProblems { unsynced, rolled_back, ..HealthProblems::default() }),
+            marking: Mutex::new(()),
+            read_only: AtomicBool::new(false),
             space_waiters: Arc::default(),
-            disk_space: tracker,
+            disk_space: DiskSpaceTracker::open(storage, reserve),
             commit_latency: Mutex::default(),
-            changes,
+            changes: watch::channel(0).0,
         })
     }
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -291,7 +291,7 @@ impl Identity {
     /// Returns the current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.read().incarnation
+        self.current.read().incarnation
     }
 
     /// Returns the reason this node cannot assign versions, if any.
@@ -332,7 +332,7 @@ impl Identity {
     /// Returns whether the timestamp lease ends further ahead of the wall clock than its length plus the drift `apart`
     /// explain. This happens when a fast clock is corrected.
     pub(crate) fn is_lease_ahead(&self, apart: Duration) -> bool {
-        self.read().lease.until.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
+        self.current.read().lease.until.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
     }
 
     /// Returns a durable counter that advances while the store receives writes. A peer that has seen a higher value
@@ -423,7 +423,7 @@ impl Identity {
         }
         self.storage.commit(batch, Durability::Flush)?;
 
-        let mut current = self.write();
+        let mut current = self.current.write();
         current.set_incarnation(incarnation);
         if reason == Renewal::ClockReset {
             current.lease = TimestampLease { until: Stamp(0) };
@@ -459,7 +459,7 @@ impl Identity {
             );
         }
         self.storage.commit(batch, Durability::Flush)?;
-        self.write().set_ownership_ids(tenures);
+        self.current.write().set_ownership_ids(tenures);
         Ok(())
     }
 
@@ -517,7 +517,7 @@ impl Identity {
         if let Some(reason) = self.write_block_reason() {
             return Err(reason);
         }
-        let current = self.read();
+        let current = self.current.read();
         Ok(DotSource {
             actor: current.actor(partition),
             floor: current.floors.get(&partition).copied().unwrap_or_default(),
@@ -541,7 +541,7 @@ impl Identity {
 
     /// Returns the partition's current actor ID and GC watermark.
     pub(super) fn actor(&self, partition: PartitionId) -> (ActorId, Stamp) {
-        let current = self.read();
+        let current = self.current.read();
         (current.actor(partition), current.floors.get(&partition).copied().unwrap_or_default())
     }
 
@@ -582,7 +582,7 @@ impl Identity {
     pub(super) fn extend_lease(&self, era: u64, last: Stamp, wall: Wall) -> Result<TimestampLease, StorageError> {
         let _changing = self.changing.lock();
         let (held, now) = {
-            let current = self.read();
+            let current = self.current.read();
             (current.lease, current.era)
         };
         let mark = TimestampLease::next_mark(last, wall);
@@ -594,20 +594,12 @@ impl Identity {
         batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, mark.0.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Os)?;
         let lease = TimestampLease { until: mark };
-        self.write().lease = lease;
+        self.current.write().lease = lease;
         Ok(lease)
     }
 
     fn label(&self) -> String {
         format!("{:032x}", self.incarnation().0)
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, ActorState> {
-        self.current.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ActorState> {
-        self.current.write()
     }
 }
 

@@ -18,7 +18,6 @@ mod tally;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -330,8 +329,7 @@ impl IndexSet {
     pub(super) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
         let malformed =
             || StorageError::Corrupt { keyspace: Keyspace::Meta, detail: "an index's state is malformed".into() };
-        let rows =
-            storage.scan(Keyspace::Meta, Included(meta_keys::INDEX_STATES), Excluded(&end_of(meta_keys::INDEX_STATES)));
+        let rows = meta_keys::scan(storage, meta_keys::INDEX_STATES);
         rows.map(|row| LocalIndex::decode(&row?.1).ok_or_else(malformed)).collect()
     }
 
@@ -373,7 +371,7 @@ impl IndexSet {
 
     /// Has a partition counted again, because damage hides what a key had contributed.
     pub(super) fn recount(&self, shard: &Shard, partition: PartitionId) -> Result<(), ReplicaError> {
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         for index in self.iter().filter(|index| index.phase() != IndexPhase::Dropped) {
             let mut tally = index.tally(partition);
             tally.counted_through = Some(Bytes::new());

@@ -121,7 +121,7 @@ impl Recovery<'_> {
         let limit = Limit { keys: STATES, bytes: max_bytes };
         let add = Arc::new(add);
         let add_scanned = Arc::clone(&add);
-        let gc_states = Arc::clone(&self.states);
+        let gc_states = Arc::clone(&self.replica.inner.gc_states);
 
         let read = move |storage: &dyn Storage, span: &Span| {
             let records = span.read(storage, Keyspace::Objects, limit)?;

@@ -15,7 +15,7 @@ use super::upkeep::{PARTITIONS_PER_STEP, STEP, decode_or_quarantine, read_record
 use super::{LocalIndex, LocalIndexes};
 use crate::dynamo::replica::upkeep::census::ExpiryPosition;
 use crate::dynamo::replica::upkeep::derived::Changes;
-use crate::platform::storage::{Batch, Durability};
+use crate::platform::storage::Durability;
 use crate::protocol::types::{PartitionId, Wall};
 
 /// The least weight of a record. The storage thread looks up each one, so a job handles fewer than a scan.
@@ -97,7 +97,7 @@ impl LocalIndex {
         let mut budget = STEP.bytes;
         let mut result = Ok(());
         for (partition, time) in due {
-            let changes = Changes::new(shard, Batch::new());
+            let changes = shard.changes();
             let step =
                 CursorMove { index: self, partition, tally: self.tally(partition), changes, budget: &mut budget };
             // A damaged key holds up only its own partition.

@@ -9,8 +9,7 @@ use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::upkeep::{STEP, decode_or_quarantine, read_record, weight_of};
 use super::{IndexPhase, Indexed, LocalIndex, LocalIndexes, RecordCursor};
-use crate::dynamo::replica::upkeep::derived::Changes;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
@@ -77,7 +76,7 @@ impl LocalIndex {
         }
 
         let storage = &*shard.storage;
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         let mut corrected = 0;
         for (_, Suspect { place, surplus }) in &suspects {
             let expected = self.expected(place, &decode_or_quarantine(shard, place, read_record(storage, place))?);

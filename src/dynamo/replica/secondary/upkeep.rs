@@ -11,10 +11,9 @@ use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::tally::Totals;
 use super::{IndexPhase, Indexed, LocalIndex, LocalIndexes, RecordCursor, estimate_entries};
-use crate::dynamo::replica::upkeep::derived::Changes;
 use crate::dynamo::replica::upkeep::scan::{Limit, Span};
 use crate::platform::env::join::join_all;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
@@ -90,7 +89,7 @@ impl LocalIndex {
             return Err(ReplicaError::NoRoom);
         }
 
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         for (stored, record) in chunk.items {
             let place = Place { partition, leaf: 0, stored };
             let indexed = self.derive(&tally, &place.stored, &decode_or_quarantine(shard, &place, record.map(Some))?);
@@ -195,7 +194,7 @@ impl LocalIndexes<'_> {
             let last = chunk.and_then(|chunk| chunk.ok()?.next);
             let Span { after, end, .. } = rows.through(last.as_ref());
 
-            let mut changes = Changes::new(shard, Batch::new());
+            let mut changes = shard.changes();
             changes.ranges.push((Keyspace::Meta, after, end));
             if last.is_none() {
                 changes.batch.delete(Keyspace::Meta, dropped.state_row());

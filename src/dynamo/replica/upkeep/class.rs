@@ -229,7 +229,7 @@ impl Upkeep<'_> {
         let front = bucket_prefix(partition, bucket);
         self.replica
             .run(partition, move |shard| {
-                let mut changes = Changes::new(shard, Batch::new());
+                let mut changes = shard.changes();
                 shard.begin_move(partition, front.clone(), class, &mut changes.batch);
                 changes.commit(Durability::Os)?;
                 Ok(shard.classes.of(&front) == class)

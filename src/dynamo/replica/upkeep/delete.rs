@@ -175,7 +175,7 @@ impl Upkeep<'_> {
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
             let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
             let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
-            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()))?;
+            let deleted = shard.delete(partition, &runs, shard.changes())?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, next))
         });
@@ -246,7 +246,7 @@ impl Upkeep<'_> {
             let Chunk { items, next } = chunk?;
             // Only a step from the start proves that no key has arrived behind the cursor.
             let is_last = next.is_none() && cursor == PurgeCursor::default();
-            let mut changes = Changes::new(shard, Batch::new());
+            let mut changes = shard.changes();
             if is_last {
                 changes.uncount_generations(&old);
             }

@@ -29,6 +29,12 @@ pub(in crate::dynamo::replica) struct Changes<'a> {
     pub(in crate::dynamo::replica) size: Option<SizeChange>,
 }
 
+impl Shard {
+    pub(in crate::dynamo::replica) const fn changes(&self) -> Changes<'_> {
+        Changes::new(self, Batch::new())
+    }
+}
+
 impl<'a> Changes<'a> {
     pub(in crate::dynamo::replica) const fn new(shard: &'a Shard, batch: Batch) -> Self {
         Self { shard, batch, ranges: Vec::new(), leaves: Vec::new(), class: None, size: None }

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use super::census::{Contribution, DueKey, Task, first_expiry_row};
 use super::class::Classes;
 use super::delete::Deletion;
-use super::derived::Changes;
 use super::expiry_holds::ExpiryHolds;
 use super::leaves::{decode_sum, no_rest};
 use crate::dynamo::replica::place::leaf_key;
@@ -26,7 +25,7 @@ use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError, Upkeep, short_grace};
 use crate::platform::env::bugs;
-use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
+use crate::platform::storage::{Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
 use crate::protocol::merkle::{first_retained_hour, hour_of};
 use crate::protocol::types::{PartitionId, Stamp};
@@ -108,7 +107,7 @@ impl<'a> Upkeep<'a> {
 
         self.replica
             .run(partition, move |shard| {
-                let mut changes = Changes::new(shard, Batch::new());
+                let mut changes = shard.changes();
                 for (leaf, zero) in empty {
                     if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
                         changes.batch.delete(Keyspace::Merkle, leaf);
@@ -219,7 +218,7 @@ impl Shard {
     /// Deletes objects and raises the partition's GC watermark to `floor`, their highest timestamp. New dots stay above
     /// the watermark, and a missing local dot below it does not indicate a rollback (I-MINT).
     fn delete_expired(&self, partition: PartitionId, expired: &[Deletion], floor: Stamp) -> Result<u64, ReplicaError> {
-        let mut changes = Changes::new(self, Batch::new());
+        let mut changes = self.changes();
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             changes.batch.put(Keyspace::Meta, key, value);

@@ -107,16 +107,12 @@ impl GcStates {
             })?),
         };
 
-        let none = (0..partitions).map(|_| AtomicBool::new(false)).collect();
-        let any = AtomicBool::new(!states.is_empty());
-        let since = AtomicU64::new(since);
-        let summary = (0..partitions).map(|_| GcSummary::default()).collect();
         let this = Self {
-            any,
-            summaries: summary,
+            any: AtomicBool::new(!states.is_empty()),
+            summaries: (0..partitions).map(|_| GcSummary::default()).collect(),
             states: RwLock::new(states),
-            first_layout: since,
-            no_candidates: none,
+            first_layout: AtomicU64::new(since),
+            no_candidates: (0..partitions).map(|_| AtomicBool::new(false)).collect(),
             ..Self::default()
         };
         this.read().iter().for_each(|(partition, gc_state)| this.update_summary(*partition, gc_state));

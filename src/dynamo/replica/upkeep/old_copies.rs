@@ -7,13 +7,12 @@
 use bytes::Bytes;
 
 use super::class::bucket_prefix_of;
-use super::derived::Changes;
 use super::scan::Span;
 use crate::dynamo::replica::place::bucket_of;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{BucketFn, Replica, ReplicaError};
 use crate::platform::env::join::join_all;
-use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
+use crate::platform::storage::{Durability, Keyspace, StorageError};
 use crate::protocol::types::PartitionId;
 
 /// Seeks after which a job commits. Commits must be few, because RocksDB sorts all its recent range deletions after each.
@@ -79,7 +78,7 @@ fn find_buckets(shard: &Shard, searches: &mut Vec<Search>) -> Result<Vec<OldBuck
 
 fn delete_buckets(shard: &Shard, buckets: &[OldBucket]) -> Result<(), ReplicaError> {
     let indexes = shard.indexes.load();
-    let mut changes = Changes::new(shard, Batch::new());
+    let mut changes = shard.changes();
     for run in buckets.chunk_by(|_, next| next.follows_previous) {
         changes.delete_objects(&run[0].keys.after, &run[run.len() - 1].keys.end);
     }

@@ -3,13 +3,11 @@
 //! The two files of a run and the commit that follows them are not atomic together, and a file can replace a record that
 //! arrived while it was staged. Undoing the intent returns the range to its earlier state.
 
-use std::ops::Bound::{Excluded, Included};
-
 use bytes::Bytes;
 use prost::Message;
 
 use crate::dynamo::replica::index::index_entry;
-use crate::dynamo::replica::upkeep::scan::{end_of, successor};
+use crate::dynamo::replica::upkeep::scan::successor;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::{decode_object, digest_of_record};
 
@@ -79,9 +77,7 @@ pub(in crate::dynamo::replica) fn undo_unfinished(storage: &dyn Storage) -> Resu
     if storage.maintenance().is_none() {
         return Ok(());
     }
-    for entry in
-        storage.scan(Keyspace::Meta, Included(meta_keys::INGEST_INTENTS), Excluded(&end_of(meta_keys::INGEST_INTENTS)))
-    {
+    for entry in meta_keys::scan(storage, meta_keys::INGEST_INTENTS) {
         let (row, last) = entry?;
         Intent::load(storage, row.slice(meta_keys::INGEST_INTENTS.len()..), last)?.undo(storage)?;
     }

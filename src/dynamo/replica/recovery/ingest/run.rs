@@ -17,7 +17,7 @@ use crate::dynamo::replica::upkeep::derived::Changes;
 use crate::dynamo::replica::upkeep::leaves::Element;
 use crate::dynamo::replica::upkeep::scan::Limit;
 use crate::dynamo::replica::{MergeRequest, Place, ReplicaError};
-use crate::platform::storage::{Batch, Durability, Keyspace, Maintenance, StorageError, TableFile};
+use crate::platform::storage::{Durability, Keyspace, Maintenance, StorageError, TableFile};
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record};
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::hour_of;
@@ -254,7 +254,7 @@ impl Run {
 
         shard.identity.advance_progress().map_err(|error| shard.commit_failed(&error))?;
         let intent = Intent { first: self.first.clone(), last: self.last.clone(), records };
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         shard.begin_move(self.partition, bucket_prefix_of(&self.first), self.class, &mut changes.batch);
         intent.store(&mut changes.batch);
         changes.commit(Durability::Flush)?;
@@ -295,7 +295,7 @@ impl Run {
     /// Counts the ingested objects in the leaves and the census, and merges the replaced records into them.
     fn commit(&self, shard: &Shard, intent: &Intent, conflicts: Vec<Conflict>) -> Result<(), ReplicaError> {
         let partition = self.partition;
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         intent.remove(&mut changes.batch);
         shard.leads.restart();
 

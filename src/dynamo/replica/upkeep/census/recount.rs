@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::derived::Changes;
 use super::super::leaves::Suspects;
 use super::super::scan::{Chunk, Limit, Span};
 use super::rows::Table;
 use super::{Contribution, Tally, Task, due};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{ReplicaError, Upkeep};
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::decode_object;
 use crate::protocol::types::{PartitionId, Wall};
 
@@ -97,7 +96,7 @@ impl Upkeep<'_> {
                 _ => return Ok(()),
             }
 
-            let mut changes = Changes::new(shard, Batch::new());
+            let mut changes = shard.changes();
             for (stored, contribution) in items {
                 changes.count(partition, &stored, Contribution::default(), contribution);
             }
@@ -147,7 +146,7 @@ fn read_contributions(storage: &dyn Storage, span: &Span) -> Result<Chunk<Vec<(B
 }
 
 impl Shard {
-    /// Discards a partition's census, and has it counted again. No [`Changes`] may be open.
+    /// Discards a partition's census, and has it counted again. No `Changes` may be open.
     pub(in crate::dynamo::replica) fn recount(&self, partition: PartitionId) -> Result<(), ReplicaError> {
         self.indexes.load().recount(self, partition)?;
         match self.census.tally(partition) {
@@ -159,7 +158,7 @@ impl Shard {
         }
 
         self.census.scan_needed.notify_one();
-        let mut changes = Changes::new(self, Batch::new());
+        let mut changes = self.changes();
         for table in Table::BY_GENERATION {
             changes.delete_rows(table.span(&Span::of(partition)));
         }
@@ -188,7 +187,7 @@ impl Shard {
     /// Records that all leaves of a partition are right again.
     pub(in crate::dynamo::replica) fn end_doubt(&self, partition: PartitionId) -> Result<(), ReplicaError> {
         self.census.tally(partition).iter_mut().for_each(|tally| tally.doubts_leaves = false);
-        let mut changes = Changes::new(self, Batch::new());
+        let mut changes = self.changes();
         self.census.store_doubt(partition, false, &mut changes.batch);
         changes.commit(Durability::Os)
     }

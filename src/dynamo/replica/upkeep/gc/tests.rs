@@ -4,7 +4,7 @@ use super::super::audit;
 
 use super::*;
 use crate::dynamo::replica::tests::{TestReplica, disk, place, start_replica, start_with_bug};
-use crate::dynamo::replica::{MergeCause, MergeRequest};
+use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
 use crate::platform::env::{Entropy, bugs};
 use crate::platform::storage::meta_keys;
 use crate::protocol::causality::{MergeRules, Payload, Supersedes, Write};
@@ -255,15 +255,9 @@ async fn gained_partition_rejects_data_read_before_the_layout() {
 
 #[tokio::test]
 async fn rolled_back_replica_resets_its_partition() {
-    let whole = start_replica(&disk());
     let behind = start_replica(&disk());
     let partition = place("k").partition;
-    let value = behind.put("k", "v").await;
-    whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
-    whole.delete("k").await;
-    let round = whole.mark_key("k").await;
-    whole.gc().seal(partition, round.id()).await.unwrap().unwrap();
-    whole.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    let (whole, value) = collect_elsewhere(&behind).await;
     let sealed = whole.gc().sealed(partition);
     assert!(behind.gc().missed_sealed_epoch(partition, sealed) && !whole.gc().missed_sealed_epoch(partition, sealed));
     let actor = value.dot.actor;
@@ -295,17 +289,24 @@ async fn rolled_back_replica_resets_its_partition() {
     behind.assert_consistent();
 }
 
-/// Leaves `behind` with a value that another replica has deleted and collected. Returns that replica's GC state and
-/// sealed epoch.
-async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
+/// Leaves `behind` with a value that another replica has deleted and collected. Returns that replica and the write.
+async fn collect_elsewhere(behind: &TestReplica) -> (TestReplica, VersionedWrite) {
     let whole = start_replica(&disk());
     let value = behind.put("k", "v").await;
     whole.receive("k", &value.object, Epoch::FIRST).await.unwrap();
     whole.delete("k").await;
+
     let partition = place("k").partition;
     let round = whole.mark_key("k").await;
     whole.gc().seal(partition, round.id()).await.unwrap().unwrap();
     whole.gc().drop_round(partition, round.id()).await.unwrap().unwrap();
+    (whole, value)
+}
+
+/// Returns the GC state and sealed epoch of the replica that has collected a value of `behind`.
+async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
+    let (whole, _) = collect_elsewhere(behind).await;
+    let partition = place("k").partition;
     (whole.gc().export_gc_state(partition).unwrap(), whole.gc().sealed(partition))
 }
 
