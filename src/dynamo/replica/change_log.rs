@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 
 use super::identity::partition_key;
 use super::place::{bucket_name_of, generation_and_key_of};
-use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::{Buggify, bugs};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
@@ -101,6 +100,7 @@ impl ChangeLogs {
             };
             all.insert(feed, ChangeLog::new(feed, trimmed, head));
         }
+
         let missed_gc = super::identity::per_partition(storage, meta_keys::MISSED_GC)?.into_iter().collect();
         Ok(Self {
             all: Mutex::new(all),
@@ -131,6 +131,7 @@ impl ChangeLogs {
         if active.is_empty() {
             return Appended::default();
         }
+
         let logged = changed.filter_map(|stored| {
             let log = active.get(bucket_name_of(stored)?)?;
             let (generation, key) = generation_and_key_of(stored)?;
@@ -141,6 +142,7 @@ impl ChangeLogs {
             return Appended::default();
         }
         logged.sort_by_key(|(log, _)| log.feed);
+
         let now = now();
         let records = logged.chunk_by(|a, b| a.0.feed == b.0.feed);
         Appended(records.map(|keys| self.add_record(keys[0].0, keys.iter().map(|(_, key)| *key), now, batch)).collect())
@@ -207,6 +209,7 @@ impl Replica {
         if logs.layout.load(Ordering::Acquire) == layout.version() {
             return;
         }
+
         let mut all = logs.all.lock();
         let active = layout.feeds().map(|(bucket, feed)| {
             let log = all.entry(feed).or_insert_with(|| ChangeLog::new(feed, logs.origin, logs.origin));
@@ -227,6 +230,7 @@ impl Replica {
         if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }
+
         let entry =
             (partition_key(meta_keys::MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
         self.persist_meta(vec![entry]).await?;
@@ -247,17 +251,8 @@ impl Replica {
             let active = logs.active.load();
             let records = active.values().map(|log| logs.add_record(log, empty_key.clone(), now, &mut batch));
             let appended = Appended(records.collect());
-            shard.commit_log_batch(batch, Durability::Flush).map(|()| appended.publish(&shard.env.buggify))
+            shard.commit_now(batch, Durability::Flush).map(|()| appended.publish(&shard.env.buggify))
         })
         .await?
-    }
-}
-
-impl Shard {
-    fn commit_log_batch(&self, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
-        self.storage.commit(batch, durability).map(drop).map_err(|error| {
-            self.enter_read_only(&error);
-            ReplicaError::ReadOnly(error.to_string())
-        })
     }
 }

@@ -61,32 +61,27 @@ impl Health {
     /// Loads the unsynced flags and measures free disk space.
     pub(super) fn open(storage: &dyn Storage, reserve: Reserve) -> Result<Self, StorageError> {
         let mut unsynced = BTreeMap::new();
-        let mut forgetful = BTreeSet::new();
+        let mut rolled_back = BTreeSet::new();
         for entry in meta_keys::scan(storage, meta_keys::UNSYNCED) {
             let (key, value) = entry?;
             if let Ok(partition) = key[meta_keys::UNSYNCED.len()..].try_into() {
                 let partition = PartitionId(u32::from_be_bytes(partition));
                 unsynced.insert(partition, 0);
                 if value.first() == Some(&FLAG_ROLLED_BACK) {
-                    forgetful.insert(partition);
+                    rolled_back.insert(partition);
                 }
             }
         }
-        let count = AtomicUsize::new(unsynced.len());
-        let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
-        let marking = Mutex::new(());
-        let read_only = AtomicBool::new(false);
-        let changes = watch::channel(0).0;
-        let tracker = DiskSpaceTracker::open(storage, reserve);
+
         Ok(Self {
-            problems,
-            count,
-            marking,
-            read_only,
+            count: AtomicUsize::new(unsynced.len()),
+            problems: Mutex::new(HealthProblems { unsynced, rolled_back, ..HealthProblems::default() }),
+            marking: Mutex::new(()),
+            read_only: AtomicBool::new(false),
             space_waiters: Arc::default(),
-            disk_space: tracker,
+            disk_space: DiskSpaceTracker::open(storage, reserve),
             commit_latency: Mutex::default(),
-            changes,
+            changes: watch::channel(0).0,
         })
     }
 
@@ -202,6 +197,7 @@ impl Health {
                 problems.rolled_back.extend(partitions);
             }
         });
+
         for partition in partitions {
             extra.put(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, *partition), vec![self.flag(*partition)]);
         }
@@ -220,10 +216,12 @@ impl Health {
         if self.resync_token(partition).is_some_and(|last| last != resync_token) {
             return Ok(false);
         }
+
         let mut batch = Batch::new();
         batch.delete(Keyspace::Meta, partition_key(meta_keys::UNSYNCED, partition));
         storage.flush()?;
         storage.commit(batch, Durability::Flush)?;
+
         self.change(|problems| {
             problems.unsynced.remove(&partition);
             problems.rolled_back.remove(&partition);
@@ -256,6 +254,7 @@ impl Health {
         if self.resync_token(partition) != Some(resync_token) {
             return Ok(());
         }
+
         let mut batch = Batch::new();
         batch.put(
             Keyspace::Meta,

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -167,6 +167,8 @@ impl Identity {
     /// marker before any other write. No version may be assigned before [`Identity::apply_startup_decision`].
     pub fn open(storage: Arc<dyn Storage>, env: &Env) -> Result<Self, StorageError> {
         let meta = |key: &[u8]| storage.get(Keyspace::Meta, key);
+        let number = |key: &[u8]| meta(key)?.map_or(Ok(0), |bytes| fixed_bytes(&bytes).map(u64::from_be_bytes));
+
         let known = match (meta(meta_keys::NODE_ID)?, meta(meta_keys::STORE_ID)?) {
             (Some(node), Some(store)) => Some((fixed_bytes(&node)?, fixed_bytes(&store)?)),
             _ => None,
@@ -177,20 +179,18 @@ impl Identity {
                 (NodeId::from_bits(u128::from_be_bytes(node)), StoreId::from_bits(u128::from_be_bytes(store)))
             },
         );
-        let last_generation =
-            meta(meta_keys::GENERATION)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
-        let last_boot =
-            meta(meta_keys::BOOT_ID)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+
+        let last_generation = number(meta_keys::GENERATION)?;
+        let last_boot = number(meta_keys::BOOT_ID)?;
         let generation = last_generation + 1;
         let boot = env.entropy.u64();
         let incarnation =
             meta(meta_keys::INCARNATION)?.map(|b| fixed_bytes(&b).map(u128::from_be_bytes)).transpose()?;
-        let leased =
-            meta(meta_keys::CLOCK_LEASE)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let leased = number(meta_keys::CLOCK_LEASE)?;
         let opened =
             Opened { new: known.is_none(), clean: meta(meta_keys::CLEAN_SHUTDOWN)?.is_some() && incarnation.is_some() };
-        let progress =
-            meta(meta_keys::PROGRESS)?.map(|b| fixed_bytes(&b).map(u64::from_be_bytes)).transpose()?.unwrap_or(0);
+        let progress = number(meta_keys::PROGRESS)?;
+
         let mut history = decode_history(&meta(meta_keys::RUN_HISTORY)?.unwrap_or_default());
         if last_generation > 0 {
             history.insert(last_generation, last_boot);
@@ -198,6 +198,7 @@ impl Identity {
         while history.len() > HISTORY_KEPT {
             history.pop_first();
         }
+
         let mut batch = Batch::new();
         batch.delete(Keyspace::Meta, meta_keys::CLEAN_SHUTDOWN);
         batch.put(Keyspace::Meta, meta_keys::NODE_ID, node.as_bytes().to_vec());
@@ -212,6 +213,7 @@ impl Identity {
         }
         let runs = history.iter().flat_map(|(generation, boot)| [*generation, *boot]);
         batch.put(Keyspace::Meta, meta_keys::RUN_HISTORY, runs.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
+
         let tenures = per_partition(&*storage, meta_keys::OWNERSHIP_IDS)?
             .into_iter()
             .map(|(p, bits)| (p, OwnershipId(bits)))
@@ -219,6 +221,7 @@ impl Identity {
         let floors =
             per_partition(&*storage, meta_keys::GC_WATERMARKS)?.into_iter().map(|(p, bits)| (p, Stamp(bits))).collect();
         storage.commit(batch, Durability::Flush)?;
+
         Ok(Self {
             node,
             store,
@@ -288,7 +291,7 @@ impl Identity {
     /// Returns the current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.read().incarnation
+        self.current.read().incarnation
     }
 
     /// Returns the reason this node cannot assign versions, if any.
@@ -329,7 +332,7 @@ impl Identity {
     /// Returns whether the timestamp lease ends further ahead of the wall clock than its length plus the drift `apart`
     /// explain. This happens when a fast clock is corrected.
     pub(crate) fn is_lease_ahead(&self, apart: Duration) -> bool {
-        self.read().lease.until.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
+        self.current.read().lease.until.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
     }
 
     /// Returns a durable counter that advances while the store receives writes. A peer that has seen a higher value
@@ -366,6 +369,7 @@ impl Identity {
         if self.progress() > self.known_progress() && self.env.clock.now() < due {
             return Ok(None);
         }
+
         let _changing = self.changing.lock();
         let progress = self.progress() + 1;
         let mut batch = Batch::new();
@@ -418,7 +422,8 @@ impl Identity {
             batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, 0u64.to_be_bytes().to_vec());
         }
         self.storage.commit(batch, Durability::Flush)?;
-        let mut current = self.write();
+
+        let mut current = self.current.write();
         current.set_incarnation(incarnation);
         if reason == Renewal::ClockReset {
             current.lease = TimestampLease { until: Stamp(0) };
@@ -426,6 +431,7 @@ impl Identity {
             current.era += 1;
         }
         drop(current);
+
         match reason {
             Renewal::RolledBack => {
                 warn!(incarnation = %self.label(), "the data directory was rolled back or copied; writing under a new incarnation")
@@ -453,7 +459,7 @@ impl Identity {
             );
         }
         self.storage.commit(batch, Durability::Flush)?;
-        self.write().set_ownership_ids(tenures);
+        self.current.write().set_ownership_ids(tenures);
         Ok(())
     }
 
@@ -481,10 +487,12 @@ impl Identity {
         let _changing = self.changing.lock();
         let generation = self.generation().max(generation.saturating_add(1));
         let progress = self.written_progress.load(Ordering::Acquire).max(progress.saturating_add(1));
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, meta_keys::PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
+
         *self.generation.write() = generation;
         self.written_progress.store(progress, Ordering::Release);
         self.known_progress.store(progress, Ordering::Release);
@@ -509,7 +517,7 @@ impl Identity {
         if let Some(reason) = self.write_block_reason() {
             return Err(reason);
         }
-        let current = self.read();
+        let current = self.current.read();
         Ok(DotSource {
             actor: current.actor(partition),
             floor: current.floors.get(&partition).copied().unwrap_or_default(),
@@ -533,7 +541,7 @@ impl Identity {
 
     /// Returns the partition's current actor ID and GC watermark.
     pub(super) fn actor(&self, partition: PartitionId) -> (ActorId, Stamp) {
-        let current = self.read();
+        let current = self.current.read();
         (current.actor(partition), current.floors.get(&partition).copied().unwrap_or_default())
     }
 
@@ -574,31 +582,24 @@ impl Identity {
     pub(super) fn extend_lease(&self, era: u64, last: Stamp, wall: Wall) -> Result<TimestampLease, StorageError> {
         let _changing = self.changing.lock();
         let (held, now) = {
-            let current = self.read();
+            let current = self.current.read();
             (current.lease, current.era)
         };
         let mark = TimestampLease::next_mark(last, wall);
         if now != era || mark <= held.until {
             return Ok(held);
         }
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, meta_keys::CLOCK_LEASE, mark.0.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Os)?;
         let lease = TimestampLease { until: mark };
-        self.write().lease = lease;
+        self.current.write().lease = lease;
         Ok(lease)
     }
 
     fn label(&self) -> String {
         format!("{:032x}", self.incarnation().0)
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, ActorState> {
-        self.current.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ActorState> {
-        self.current.write()
     }
 }
 
@@ -636,13 +637,7 @@ fn decode_history(bytes: &[u8]) -> BTreeMap<u64, u64> {
 }
 
 pub(super) fn per_partition(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<(PartitionId, u64)>, StorageError> {
-    use std::ops::Bound::{Excluded, Included};
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    storage
-        .scan(Keyspace::Meta, Included(prefix), Excluded(&end))
+    meta_keys::scan(storage, prefix)
         .map(|entry| {
             let (key, value) = entry?;
             let partition = fixed_bytes(&key.slice(prefix.len()..))?;

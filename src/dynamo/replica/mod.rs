@@ -291,12 +291,12 @@ impl Replica {
         Upkeep { replica: self }
     }
 
-    pub(crate) const fn gc(&self) -> Gc<'_> {
-        Gc { replica: self }
+    pub(crate) fn gc(&self) -> Gc<'_> {
+        Gc { replica: self, states: &self.inner.gc_states }
     }
 
-    pub(crate) const fn recovery(&self) -> Recovery<'_> {
-        Recovery { replica: self }
+    pub(crate) fn recovery(&self) -> Recovery<'_> {
+        Recovery { replica: self, snapshotting: &self.inner.snapshotting }
     }
 
     /// Reports all later commits to `observer`. Observers are never removed.
@@ -399,10 +399,7 @@ impl Replica {
             for (key, value) in entries {
                 batch.put(Keyspace::Meta, key, value);
             }
-            shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
-                shard.enter_read_only(&error);
-                ReplicaError::ReadOnly(error.to_string())
-            })
+            shard.commit_now(batch, Durability::Flush)
         })
         .await?
     }

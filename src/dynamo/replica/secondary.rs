@@ -18,7 +18,6 @@ mod tally;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -181,6 +180,7 @@ impl LocalIndex {
         if self.phase() == IndexPhase::Dropped {
             return Ok(());
         }
+
         let build = self.tallies.lock().build + 1;
         // The state comes first in the log, because writes stop maintaining the old tallies.
         let stored = self.store_state(storage, IndexPhase::default(), build);
@@ -238,6 +238,7 @@ impl LocalIndex {
         if is_expired && !self.keeps_expired_entries() {
             return Indexed::default();
         }
+
         let (_, key) = generation_and_key_of(stored).unwrap_or_default();
         let mut skipped = Skipped::default();
         let entries = self.codec.entries(key, object, &mut skipped);
@@ -269,6 +270,7 @@ impl LocalIndex {
         if tally.has_counted(stored) && values_of(old).eq(values_of(new)) && ExpiryPosition::of(stored, old) == expiry {
             return;
         }
+
         let mut old = self.derive(&tally, stored, old);
         let new = self.derive(&tally, stored, new);
         if tally.has_counted(stored) {
@@ -277,6 +279,7 @@ impl LocalIndex {
             // Any entry of the old object may be missing, so write all the new ones.
             old.entries.retain(|entry| !new.entries.contains(entry));
         }
+
         self.write_difference(changes, &old, &new);
         tally.next_expiry = expiry.map_or(tally.next_expiry, |expiry| expiry.at.min(tally.next_expiry));
         self.tallies.lock().set(partition, tally, &mut changes.batch);
@@ -305,6 +308,7 @@ impl IndexSet {
         if set.0.is_empty() {
             return Ok(set);
         }
+
         let is_current = storage
             .get(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN)?
             .is_some_and(|last| last[..] == boot.to_be_bytes());
@@ -312,6 +316,7 @@ impl IndexSet {
             let all = (Keyspace::Meta, Bytes::from_static(meta_keys::INDEX_TALLIES), end_of(meta_keys::INDEX_TALLIES));
             storage.commit_with_range_deletes(&[all], mark_tallies_current(boot), Durability::Os)?;
         }
+
         for index in set.iter() {
             let is_readable = index.tallies.lock().load(storage);
             if !is_readable {
@@ -324,8 +329,7 @@ impl IndexSet {
     pub(super) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
         let malformed =
             || StorageError::Corrupt { keyspace: Keyspace::Meta, detail: "an index's state is malformed".into() };
-        let rows =
-            storage.scan(Keyspace::Meta, Included(meta_keys::INDEX_STATES), Excluded(&end_of(meta_keys::INDEX_STATES)));
+        let rows = meta_keys::scan(storage, meta_keys::INDEX_STATES);
         rows.map(|row| LocalIndex::decode(&row?.1).ok_or_else(malformed)).collect()
     }
 
@@ -367,7 +371,7 @@ impl IndexSet {
 
     /// Has a partition counted again, because damage hides what a key had contributed.
     pub(super) fn recount(&self, shard: &Shard, partition: PartitionId) -> Result<(), ReplicaError> {
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         for index in self.iter().filter(|index| index.phase() != IndexPhase::Dropped) {
             let mut tally = index.tally(partition);
             tally.counted_through = Some(Bytes::new());
@@ -440,6 +444,7 @@ impl LocalIndexes<'_> {
                     .await?;
             }
         }
+
         for index in layout.indexes() {
             if self.get(&index.bucket, index.id).is_none() {
                 let state = IndexState {

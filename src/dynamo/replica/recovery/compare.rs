@@ -116,6 +116,7 @@ impl<'a> Recovery<'a> {
         if !self.can_compare(partition) {
             return Ok(None);
         }
+
         let mut read = MerkleReadResult::default();
         if wanted.tree {
             let params = params.clone();
@@ -196,19 +197,22 @@ impl<'a> Recovery<'a> {
         if !is_before_end(after) || through.as_ref().is_some_and(|through| through <= after) {
             return Ok(None);
         }
+
         let to = match through {
             Some(through) if is_before_end(through) => Included(&through[..]),
             _ => end.as_deref().map_or(Unbounded, Excluded),
         };
+
         let facts = self.key_facts(*partition);
         let mut next = None;
         for (count, entry) in (1..=CHUNK).zip(storage.scan(Keyspace::Index, Excluded(&after[..]), to)) {
-            let (stored, entry) = entry.map_err(ReplicaError::from)?;
+            let (stored, entry) = entry?;
             if !sink.advance(&stored) {
                 return Ok(None);
             }
             self.replica.inner.metrics.upkeep.repair_scanned.inc();
             next = (count == CHUNK).then(|| stored.clone());
+
             let (Some((digest, hour)), Some(leaf)) =
                 (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
             else {
@@ -239,7 +243,7 @@ fn read_tree(storage: &dyn Storage, partition: PartitionId, params: &ComparePara
         let from = leaf_key(partition, *class, params.first, 0);
         let to = leaf_key(partition, *class, NO_EXPIRY_HOUR, u8::MAX);
         for leaf in storage.scan(Keyspace::Merkle, Included(&from[..]), Included(&to[..])) {
-            let (key, sum) = leaf.map_err(ReplicaError::from)?;
+            let (key, sum) = leaf?;
             let Some((_, hour, leaf)) = parse_leaf_key(&key) else { continue };
             tree.add(params, *class, hour, leaf, decode_sum(&sum));
         }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::stranded::commit;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Place, Replica, ReplicaError, name_of};
 use crate::platform::env::Bug;
@@ -34,7 +33,7 @@ struct Mark {
 }
 
 /// A replica's marks. Clones share state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct IsolatedWrites(Arc<State>);
 
 #[derive(Default)]
@@ -102,6 +101,7 @@ impl IsolatedWrites {
         if self.0.newest.lock().is_none() {
             return Ok(());
         }
+
         let name = name_of(&place.stored).map(|(id, generation)| (id.bucket, generation));
         let Some(name) = name.filter(|(bucket, _)| bucket.parent().is_none()) else { return Ok(()) };
         let _changing = self.0.changing.lock();
@@ -111,9 +111,10 @@ impl IsolatedWrites {
             None if self.0.marks.lock().len() >= MAX_MARKS => return Err(ReplicaError::Overloaded),
             _ => {}
         }
+
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, key_of(&name), wall.0.to_be_bytes().to_vec());
-        commit(shard, batch, Durability::Os)?;
+        shard.commit_now(batch, Durability::Os)?;
         self.0.marks.lock().insert(name, Mark { since: wall, is_kept: false });
         Ok(())
     }
@@ -156,6 +157,7 @@ impl IsolatedWrites {
         if !self.0.marks.lock().iter().any(|(name, mark)| self.is_obsolete(replica, name, *mark)) {
             return Ok(());
         }
+
         let owner = replica.clone();
         let delete = move |shard: &Shard| {
             let this = owner.isolated_writes();
@@ -164,7 +166,7 @@ impl IsolatedWrites {
             for (name, _) in this.0.marks.lock().extract_if(.., |name, mark| this.is_obsolete(&owner, name, *mark)) {
                 batch.delete(Keyspace::Meta, key_of(&name));
             }
-            commit(shard, batch, Durability::Os)
+            shard.commit_now(batch, Durability::Os)
         };
         replica.run(PartitionId(0), delete).await?
     }

@@ -47,8 +47,7 @@ impl Recovery<'_> {
             .run(PartitionId(0), |shard| {
                 shard.roll_back().map_err(|failed| {
                     // Go read-only: writing under the old incarnation could reuse dots.
-                    shard.enter_read_only(&failed);
-                    ReplicaError::ReadOnly(failed.to_string())
+                    shard.commit_failed(&failed)
                 })
             })
             .await?

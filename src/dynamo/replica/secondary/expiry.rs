@@ -15,7 +15,7 @@ use super::upkeep::{PARTITIONS_PER_STEP, STEP, decode_or_quarantine, read_record
 use super::{LocalIndex, LocalIndexes};
 use crate::dynamo::replica::upkeep::census::ExpiryPosition;
 use crate::dynamo::replica::upkeep::derived::Changes;
-use crate::platform::storage::{Batch, Durability};
+use crate::platform::storage::Durability;
 use crate::protocol::types::{PartitionId, Wall};
 
 /// The least weight of a record. The storage thread looks up each one, so a job handles fewer than a scan.
@@ -37,6 +37,7 @@ impl CursorMove<'_> {
         if *self.budget == 0 || !is_counted {
             return Ok(());
         }
+
         if self.tally.expired_through.at > time { self.rewind(time) } else { self.advance(time) }?;
         self.index.tallies.lock().set(self.partition, self.tally, &mut self.changes.batch);
         self.changes.commit(Durability::Os)
@@ -76,6 +77,7 @@ impl CursorMove<'_> {
         let record = read_record(&*shard.storage, &place);
         *self.budget = self.budget.saturating_sub(record.iter().flatten().map(weight_of).fold(MIN_WEIGHT, usize::max));
         let object = decode_or_quarantine(shard, &place, record)?;
+
         let before = self.index.derive(&self.tally, &place.stored, &object);
         self.tally.expired_through = cursor;
         let after = self.index.derive(&self.tally, &place.stored, &object);
@@ -95,7 +97,7 @@ impl LocalIndex {
         let mut budget = STEP.bytes;
         let mut result = Ok(());
         for (partition, time) in due {
-            let changes = Changes::new(shard, Batch::new());
+            let changes = shard.changes();
             let step =
                 CursorMove { index: self, partition, tally: self.tally(partition), changes, budget: &mut budget };
             // A damaged key holds up only its own partition.

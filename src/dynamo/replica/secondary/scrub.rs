@@ -9,8 +9,7 @@ use super::super::shard::Shard;
 use super::super::{Place, ReplicaError};
 use super::upkeep::{STEP, decode_or_quarantine, read_record, weight_of};
 use super::{IndexPhase, Indexed, LocalIndex, LocalIndexes, RecordCursor};
-use crate::dynamo::replica::upkeep::derived::Changes;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::PartitionId;
@@ -75,8 +74,9 @@ impl LocalIndex {
         if self.phase() == IndexPhase::Dropped {
             return Ok(0);
         }
+
         let storage = &*shard.storage;
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         let mut corrected = 0;
         for (_, Suspect { place, surplus }) in &suspects {
             let expected = self.expected(place, &decode_or_quarantine(shard, place, read_record(storage, place))?);
@@ -89,6 +89,7 @@ impl LocalIndex {
             }
             corrected += 1;
         }
+
         changes.commit(Durability::Os).map(|()| corrected)
     }
 }
@@ -124,7 +125,9 @@ impl LocalIndexes<'_> {
         let clock = &self.0.inner.clock;
         let mut total = 0;
         let mut next = Some(C::default());
-        while let Some(cursor) = next.filter(|_| index.phase() == IndexPhase::Built) {
+        while let Some(cursor) = next
+            && index.phase() == IndexPhase::Built
+        {
             let began = clock.now();
             let corrected;
             (corrected, next) =

@@ -74,7 +74,6 @@ impl Move {
 }
 
 /// The placement class of each bucket prefix.
-#[derive(Default)]
 pub(in crate::dynamo::replica) struct Classes {
     recorded: Mutex<BTreeMap<Bytes, u16>>,
     /// The bucket prefixes that wait for the background worker.
@@ -85,7 +84,7 @@ pub(in crate::dynamo::replica) struct Classes {
 
 impl Classes {
     pub(in crate::dynamo::replica) fn new(recorded: BTreeMap<Bytes, u16>, move_needed: Arc<Notify>) -> Self {
-        Self { recorded: Mutex::new(recorded), move_needed, ..Self::default() }
+        Self { recorded: Mutex::new(recorded), move_needed, moving: Mutex::default(), unfinished: Mutex::default() }
     }
 
     /// Returns the placement class of a bucket prefix.
@@ -213,6 +212,7 @@ impl Upkeep<'_> {
             };
             self.replica.run(partition, switch).await??;
         }
+
         while self.replica.run(partition, move |shard| shard.continue_move(partition)).await?? {}
         self.replica.recovery().key_facts(partition).classes.moving.lock().remove(&span.after);
         Ok(())
@@ -229,7 +229,7 @@ impl Upkeep<'_> {
         let front = bucket_prefix(partition, bucket);
         self.replica
             .run(partition, move |shard| {
-                let mut changes = Changes::new(shard, Batch::new());
+                let mut changes = shard.changes();
                 shard.begin_move(partition, front.clone(), class, &mut changes.batch);
                 changes.commit(Durability::Os)?;
                 Ok(shard.classes.of(&front) == class)

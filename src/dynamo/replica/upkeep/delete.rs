@@ -81,6 +81,7 @@ impl Deletion {
     ) -> Result<Chunk<Vec<Self>>, StorageError> {
         let records =
             span.read_indexed_records(storage, STEP, &|stored, record| indexes.estimate_entries(stored, record))?;
+
         let mut found = BTreeMap::new();
         for (stored, record) in records.items {
             let record = record.ok();
@@ -92,6 +93,7 @@ impl Deletion {
             let (stored, entry) = entry?;
             found.entry(stored).or_default().0 = Some(entry);
         }
+
         let items = found.into_iter().map(|(stored, (entry, counted, record))| {
             Self::new(storage, grid, stored, entry.as_deref(), counted).with_record(record)
         });
@@ -105,10 +107,7 @@ impl Upkeep<'_> {
     pub(crate) async fn renew_ownership_ids(self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
         self.replica
             .run(PartitionId(0), move |shard| {
-                shard.identity.renew_ownership_ids(&partitions).map_err(|error| {
-                    shard.enter_read_only(&error);
-                    ReplicaError::ReadOnly(error.to_string())
-                })
+                shard.identity.renew_ownership_ids(&partitions).map_err(|error| shard.commit_failed(&error))
             })
             .await?
     }
@@ -170,12 +169,13 @@ impl Upkeep<'_> {
         let grid = self.replica.inner.grid;
         let indexes = self.replica.inner.indexes.load_full();
         let read = move |storage: &dyn Storage, span: &Span| Deletion::read(storage, grid, span, &indexes);
+
         let step = self.scan_step(span, read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
             let by_bucket = items.chunk_by(|one, next| bucket_prefix_of(&one.stored) == bucket_prefix_of(&next.stored));
             let selected = by_bucket.filter(|same| bucket_of(&same[0].stored).is_some_and(|bucket| buckets(&bucket)));
             let runs: Vec<_> = selected.flat_map(|same| same.split(|object| !objects(object))).collect();
-            let deleted = shard.delete(partition, &runs, Changes::new(shard, Batch::new()))?;
+            let deleted = shard.delete(partition, &runs, shard.changes())?;
             shard.metrics.replica.forgotten.inc_by(deleted);
             Ok((deleted, next))
         });
@@ -193,6 +193,7 @@ impl Upkeep<'_> {
         let covered = Arc::new(BTreeMap::from_iter(covered));
         let buckets: BucketFn<bool> = Arc::new(move |bucket| !spared(bucket));
         let whole = Span::of(partition).through(covered.keys().next_back());
+
         let mut next = Some(Bytes::new());
         let mut deleted = 0;
         while let Some(after) = next
@@ -240,11 +241,12 @@ impl Upkeep<'_> {
                 items.into_iter().map(|(stored, entry)| Deletion::new(storage, grid, stored, Some(&entry), uncounted));
             Ok(Chunk { items: items.collect::<Vec<_>>(), next })
         };
+
         let step = self.scan_step(old.after(&cursor.0), read, move |shard, chunk| {
             let Chunk { items, next } = chunk?;
             // Only a step from the start proves that no key has arrived behind the cursor.
             let is_last = next.is_none() && cursor == PurgeCursor::default();
-            let mut changes = Changes::new(shard, Batch::new());
+            let mut changes = shard.changes();
             if is_last {
                 changes.uncount_generations(&old);
             }
@@ -274,12 +276,7 @@ impl Upkeep<'_> {
     /// Syncs all commits so far to disk.
     pub(crate) async fn flush(self) -> Result<(), ReplicaError> {
         self.replica
-            .run(PartitionId(0), |shard| {
-                shard.storage.flush().map(|_| ()).map_err(|error| {
-                    shard.enter_read_only(&error);
-                    ReplicaError::ReadOnly(error.to_string())
-                })
-            })
+            .run(PartitionId(0), |shard| shard.storage.flush().map(|_| ()).map_err(|error| shard.commit_failed(&error)))
             .await?
     }
 
@@ -292,10 +289,7 @@ impl Upkeep<'_> {
             .run(PartitionId(0), move |shard| {
                 let mut batch = Batch::new();
                 keys.into_iter().for_each(|key| batch.delete(Keyspace::Meta, key));
-                shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
-                    shard.enter_read_only(&error);
-                    ReplicaError::ReadOnly(error.to_string())
-                })
+                shard.commit_now(batch, Durability::Flush)
             })
             .await?
     }
@@ -338,6 +332,7 @@ impl Shard {
         if all().any(|object| object.counted.is_none()) {
             self.recount(partition)?;
         }
+
         let indexes = self.indexes.load();
         for Deletion { stored, element, counted, record, .. } in all() {
             indexes.update(&mut changes, partition, stored, record.as_ref(), &Object::new());
@@ -347,6 +342,7 @@ impl Shard {
                 None => changes.doubt_leaves(partition, stored),
             }
         }
+
         for run in runs {
             if let [first, .., last] = run
                 && run.len() >= MIN_RANGE_KEYS
@@ -361,6 +357,7 @@ impl Shard {
             }
         }
         changes.commit(Durability::Flush)?;
+
         let keys = all().map(|object| &object.stored);
         let quarantined: Vec<Bytes> = keys.filter(|stored| self.health.is_quarantined(stored)).cloned().collect();
         if !quarantined.is_empty() {

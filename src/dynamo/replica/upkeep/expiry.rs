@@ -18,7 +18,6 @@ use bytes::Bytes;
 use super::census::{Contribution, DueKey, Task, first_expiry_row};
 use super::class::Classes;
 use super::delete::Deletion;
-use super::derived::Changes;
 use super::expiry_holds::ExpiryHolds;
 use super::leaves::{decode_sum, no_rest};
 use crate::dynamo::replica::place::leaf_key;
@@ -26,7 +25,7 @@ use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError, Upkeep, short_grace};
 use crate::platform::env::bugs;
-use crate::platform::storage::{Batch, Durability, Entry, Keyspace, Storage};
+use crate::platform::storage::{Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
 use crate::protocol::merkle::{first_retained_hour, hour_of};
 use crate::protocol::types::{PartitionId, Stamp};
@@ -59,6 +58,7 @@ impl<'a> Upkeep<'a> {
         if !self.replica.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
+
         let now = self.replica.now();
         let grace = self.replica.inner.expiry_grace;
         let kept = first_retained_hour(now, grace);
@@ -71,6 +71,7 @@ impl<'a> Upkeep<'a> {
                 return Ok((0, None));
             }
         }
+
         let has_passed = |key: &DueKey, kept: u32| key.due.task == Task::Expire && key.due.time < kept.into();
         let is_due = move |key: &DueKey| {
             let time = holds.expiry_time(partition, key.bucket.as_str().as_bytes(), now);
@@ -81,6 +82,7 @@ impl<'a> Upkeep<'a> {
             is_due
         };
         let due = self.due_keys(partition, &after, KEYS_PER_JOB, is_due).await?;
+
         let is_in_hour = |horizon, hour| u64::from(hour_of(horizon)) == hour;
         let (removed, yielded_at) = self
             .replica
@@ -102,9 +104,10 @@ impl<'a> Upkeep<'a> {
             empty.take(MAX_CLEARED_LEAVES).collect::<Result<Vec<_>, _>>()
         };
         let empty = self.replica.run_read(partition, find_empty).await??;
+
         self.replica
             .run(partition, move |shard| {
-                let mut changes = Changes::new(shard, Batch::new());
+                let mut changes = shard.changes();
                 for (leaf, zero) in empty {
                     if shard.storage.get(Keyspace::Merkle, &leaf)? == Some(zero) {
                         changes.batch.delete(Keyspace::Merkle, leaf);
@@ -132,6 +135,7 @@ pub(crate) async fn expire_early(
     if !time.is_right() {
         return Ok(None);
     }
+
     let grace = short_grace(replica.max_clock_drift());
     let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
     let holds = Arc::clone(&replica.inner.expiry_holds);
@@ -141,6 +145,7 @@ pub(crate) async fn expire_early(
     if due.items.selected.is_empty() {
         return Ok(due.next);
     }
+
     let expire = move |shard: &Shard| shard.expire(partition, due.items.selected, &|horizon, _| is_past(horizon));
     let (_, yielded_at) = replica.run(partition, expire).await??;
     Ok(yielded_at.or(due.next))
@@ -173,12 +178,14 @@ impl Shard {
         let is_too_recent = |written: Stamp| {
             self.health.disk_space().is_memory() && written.wall() + short_grace(self.drift) > self.env.clock.wall()
         };
+
         let mut expired = Vec::new();
         let mut floor = Stamp::default();
         let mut bytes = 0;
         let indexes = self.indexes.load();
         let mut entries = 0;
         let mut yielded_at = None;
+
         for DueKey { row, stored, due, .. } in due {
             // Leave a key to the GC round that lists it, and an unreadable one to recovery.
             if gc_state.is_pending_candidate(&stored) || self.health.is_quarantined(&stored) {
@@ -211,11 +218,12 @@ impl Shard {
     /// Deletes objects and raises the partition's GC watermark to `floor`, their highest timestamp. New dots stay above
     /// the watermark, and a missing local dot below it does not indicate a rollback (I-MINT).
     fn delete_expired(&self, partition: PartitionId, expired: &[Deletion], floor: Stamp) -> Result<u64, ReplicaError> {
-        let mut changes = Changes::new(self, Batch::new());
+        let mut changes = self.changes();
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             changes.batch.put(Keyspace::Meta, key, value);
         }
+
         self.forget_requests(floor);
         let dropped = self.delete(partition, &expired.chunks(1).collect::<Vec<_>>(), changes)?;
         if dropped > 0 {

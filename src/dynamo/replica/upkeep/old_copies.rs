@@ -7,13 +7,12 @@
 use bytes::Bytes;
 
 use super::class::bucket_prefix_of;
-use super::derived::Changes;
 use super::scan::Span;
 use crate::dynamo::replica::place::bucket_of;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{BucketFn, Replica, ReplicaError};
 use crate::platform::env::join::join_all;
-use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
+use crate::platform::storage::{Durability, Keyspace, StorageError};
 use crate::protocol::types::PartitionId;
 
 /// Seeks after which a job commits. Commits must be few, because RocksDB sorts all its recent range deletions after each.
@@ -62,6 +61,7 @@ fn find_buckets(shard: &Shard, searches: &mut Vec<Search>) -> Result<Vec<OldBuck
             searches.pop();
             continue;
         };
+
         let keys = Span::of_prefix(rest.partition, bucket_prefix_of(&first));
         let follows_previous = found.last().is_some_and(|previous| previous.keys.end == rest.after);
         rest.after = keys.end.clone();
@@ -78,7 +78,7 @@ fn find_buckets(shard: &Shard, searches: &mut Vec<Search>) -> Result<Vec<OldBuck
 
 fn delete_buckets(shard: &Shard, buckets: &[OldBucket]) -> Result<(), ReplicaError> {
     let indexes = shard.indexes.load();
-    let mut changes = Changes::new(shard, Batch::new());
+    let mut changes = shard.changes();
     for run in buckets.chunk_by(|_, next| next.follows_previous) {
         changes.delete_objects(&run[0].keys.after, &run[run.len() - 1].keys.end);
     }
@@ -88,8 +88,10 @@ fn delete_buckets(shard: &Shard, buckets: &[OldBucket]) -> Result<(), ReplicaErr
         changes.doubt_leaves(keys.partition, first);
         indexes.uncount_bucket(keys.partition, first, &mut changes.batch);
     }
+
     changes.commit(Durability::Os)?;
     buckets.iter().for_each(|bucket| indexes.expect_surplus(&bucket.first));
+
     let quarantined = shard.health.quarantined().into_iter().map(|(_, stored)| stored);
     let deleted: Vec<Bytes> =
         quarantined.filter(|stored| buckets.iter().any(|bucket| bucket.keys.contains(stored))).collect();

@@ -17,7 +17,7 @@ use crate::dynamo::replica::upkeep::derived::Changes;
 use crate::dynamo::replica::upkeep::leaves::Element;
 use crate::dynamo::replica::upkeep::scan::Limit;
 use crate::dynamo::replica::{MergeRequest, Place, ReplicaError};
-use crate::platform::storage::{Batch, Durability, Keyspace, Maintenance, StorageError, TableFile};
+use crate::platform::storage::{Durability, Keyspace, Maintenance, StorageError, TableFile};
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record};
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::hour_of;
@@ -201,6 +201,7 @@ impl Run {
                 checked.to_merge.push(request.clone());
                 continue;
             }
+
             loaded.insert(request.place.stored.clone(), Loaded::default());
             shard.merge(&mut loaded, request)?;
             let Some((stored, entry)) = loaded.pop_first() else { continue };
@@ -242,15 +243,18 @@ impl Run {
     /// Adds the finished run to the store. It runs on the storage thread, which holds the range's writes meanwhile.
     pub(super) fn ingest(&self, shard: &Shard) -> Result<Result<(), Refusal>, ReplicaError> {
         shard.check_writable()?;
-        let Some(store) = shard.storage.maintenance().filter(|_| self.can_cover(shard, &self.last)) else {
+        let Some(store) = shard.storage.maintenance() else { return Ok(Err(Refusal::Outdated)) };
+        if !self.can_cover(shard, &self.last) {
             return Ok(Err(Refusal::Outdated));
-        };
+        }
+
         let records = local_records(shard, &self.first, &self.last, MAX_LOCAL_RECORDS)
             .filter(|records| records.iter().all(|(_, record)| decode_object(record.clone()).is_ok()));
         let Some(records) = records else { return Ok(Err(Refusal::LocalRecords)) };
+
         shard.identity.advance_progress().map_err(|error| shard.commit_failed(&error))?;
         let intent = Intent { first: self.first.clone(), last: self.last.clone(), records };
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         shard.begin_move(self.partition, bucket_prefix_of(&self.first), self.class, &mut changes.batch);
         intent.store(&mut changes.batch);
         changes.commit(Durability::Flush)?;
@@ -291,9 +295,10 @@ impl Run {
     /// Counts the ingested objects in the leaves and the census, and merges the replaced records into them.
     fn commit(&self, shard: &Shard, intent: &Intent, conflicts: Vec<Conflict>) -> Result<(), ReplicaError> {
         let partition = self.partition;
-        let mut changes = Changes::new(shard, Batch::new());
+        let mut changes = shard.changes();
         intent.remove(&mut changes.batch);
         shard.leads.restart();
+
         let mut merged = BTreeMap::new();
         // These leave the census first, because both copies of a key can have the same row.
         for Conflict { stored, local: Version { mut object, element }, mut ingested } in conflicts {
@@ -304,12 +309,14 @@ impl Run {
             ingested.put(object, &Place { partition, leaf: element.leaf, stored: stored.clone() }, self.class);
             merged.insert(stored, ingested);
         }
+
         for (&(hour, leaf), &value) in &self.leaves {
             changes.add_to_leaf(partition, &self.first, Element { hour, leaf, value });
         }
         for (stored, contribution) in &self.counted {
             changes.replace(partition, stored, Contribution::default(), *contribution);
         }
+
         Changes::new(shard, shard.batch_of(merged, changes.into_batch())).commit(Durability::Flush)?;
         shard.metrics.upkeep.ingested.inc_by(self.fingerprints.len() as u64);
         Ok(())
