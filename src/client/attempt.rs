@@ -129,7 +129,7 @@ pub(super) fn object_path(resource: &str, id: &ObjectId) -> Result<(String, Para
     let bucket = id.bucket.as_str();
     let key = id.key.as_bytes();
     if matches!(bucket, "." | "..") {
-        return Err(Error::refused(ErrorCode::BadParameter, "buckets named . or .. cannot be addressed over HTTP"));
+        return Err(Error::bad_parameter("buckets named . or .. cannot be addressed over HTTP"));
     }
     Ok(match std::str::from_utf8(key) {
         Ok(text) if is_url_safe(key) => (format!("/v1/{resource}/{bucket}/{text}"), Vec::new()),
@@ -209,13 +209,13 @@ pub(super) fn write_request(
         // Header names are case-insensitive, so capitals would not round-trip.
         if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
             let detail = format!("metadata names must be lower case over HTTP, got {name:?}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         // HTTP strips whitespace around header values.
         if content.trim_matches([' ', '\t']) != content {
             let detail =
                 format!("metadata values cannot start or end with whitespace over HTTP, got {content:?} for {name:?}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         request.header(&format!("{}{name}", wire::META_PREFIX), content);
     }
@@ -255,16 +255,16 @@ pub(super) async fn send(
     if let Some(member) = member {
         builder = builder.header(MEMBER_HEADER, member);
     }
-    let mut built = builder.build().map_err(|error| {
-        Failure::Rejected(Error::refused(ErrorCode::BadParameter, format!("cannot build the HTTP request: {error}")))
-    })?;
+    let mut built = builder
+        .build()
+        .map_err(|error| Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}"))))?;
     if let Some(token) = authorization {
         built.headers_mut().entry(AUTHORIZATION).or_insert_with(|| token.clone());
     }
     let mut response = http.execute(built).await.map_err(|error| {
         let not_sent = error.is_connect();
         #[cfg(feature = "tls")]
-        if let Some(cause) = TlsError::find(&error).filter(|_| not_sent) {
+        if not_sent && let Some(cause) = TlsError::find(&error) {
             let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
             return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));
         }

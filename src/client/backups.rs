@@ -46,7 +46,7 @@ impl Client {
     pub(crate) async fn record_backup(&self, began: &str) -> Result<(), Error> {
         let mut request = self.admin_request(Method::POST, "/admin/backups/completed")?;
         request.json(serde_json::to_vec(&CompletionDocument { began: began.to_owned() }).unwrap_or_default());
-        self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await.map(drop)
+        self.execute_slow_admin(request).await.map(drop)
     }
 
     pub(crate) async fn report_archive(

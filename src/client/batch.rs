@@ -69,14 +69,16 @@ impl Client {
         let mut results = self.send_once(operations.clone()).await?;
         for round in 0.. {
             let Some(delay) = results.iter().filter_map(rate_delay).max() else { break };
-            let delay = delay + RATE_BACKOFF.delay(round, env.entropy.u64());
+            let delay = delay + env.backoff(RATE_BACKOFF, round);
             let spent = env.clock.now().since(began) + delay;
+
             let is_repeated =
                 |at: &usize| rate_delay(&results[*at]).is_some() && operations[*at].timeout() > spent + MIN_TIME_LEFT;
             let repeated: Vec<_> = (0..results.len()).filter(is_repeated).collect();
             if repeated.is_empty() || self.inner.config.max_attempts <= 1 {
                 break;
             }
+
             env.clock.sleep(delay).await;
             let items = repeated.iter().map(|at| operations[*at].clone().delayed_by(spent)).collect();
             let again = self.send_once(items).await.unwrap_or_else(|error| {
@@ -175,9 +177,8 @@ impl Client {
         if explain {
             request.param("explain", "1");
         }
-        let body = serde_json::to_vec(&BatchBody { ops }).map_err(|error| {
-            Error::refused(ErrorCode::BadParameter, format!("cannot encode the request as JSON: {error}"))
-        })?;
+        let body = serde_json::to_vec(&BatchBody { ops })
+            .map_err(|error| Error::bad_parameter(format!("cannot encode the request as JSON: {error}")))?;
         request.json(body);
         Ok(Part { first, operations, request, safe })
     }

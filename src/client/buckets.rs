@@ -160,9 +160,7 @@ fn add_precondition(request: &mut Request, guard: &Precondition) {
 
 pub(super) fn path(bucket: &Bucket, verb: &str) -> Result<String, Error> {
     match bucket.as_str() {
-        "." | ".." => {
-            Err(Error::refused(ErrorCode::BadParameter, "buckets named . or .. cannot be addressed over HTTP"))
-        }
+        "." | ".." => Err(Error::bad_parameter("buckets named . or .. cannot be addressed over HTTP")),
         name => Ok(format!("/v1/buckets/{name}{verb}")),
     }
 }

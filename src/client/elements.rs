@@ -9,7 +9,7 @@ use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
 use crate::kv::wire::to_base64;
-use crate::kv::{ElementPage, Error, ErrorCode, Value};
+use crate::kv::{ElementPage, Error, Value};
 use crate::protocol::types::ObjectId;
 
 fn request(method: Method, id: &ObjectId) -> Request {
@@ -39,8 +39,7 @@ pub(super) async fn append(
     offset: u64,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let invalid =
-        || Error::refused(ErrorCode::BadParameter, "the elements must be JSON, with a collection's content type");
+    let invalid = || Error::bad_parameter("the elements must be JSON, with a collection's content type");
     let mut request = request(Method::POST, &id);
     request.json(serde_json::to_vec(&AppendDocument::of(&value, offset).ok_or_else(invalid)?).unwrap_or_default());
     client.execute(Route::Owners(&id), request, timeout, true, true).await.map(drop)

@@ -110,7 +110,8 @@ impl Client {
                 let others = safe && started + 1 < targets.len() && retry.may_begin(started + 1);
                 let half = left(budget) / 2;
                 let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(budget), GRACE) };
-                for at in [Some(at), probe.filter(|_| is_first)].into_iter().flatten() {
+                let probe = if is_first { probe } else { None };
+                for at in [Some(at), probe].into_iter().flatten() {
                     in_flight.push(send(
                         at,
                         now,

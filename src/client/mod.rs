@@ -346,7 +346,7 @@ impl Client {
         if let Some(Wall(until)) = until {
             request.param("until", until.to_string());
         }
-        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute_slow_admin(request).await?)
     }
 
     /// Returns the tombstone GC backlog of the first admin endpoint that responds.
@@ -430,14 +430,19 @@ impl Client {
     /// Lists the snapshots on all members.
     pub async fn snapshots(&self) -> Result<SnapshotsView, Error> {
         let request = self.admin_request(Method::GET, "/admin/snapshots")?;
-        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute_slow_admin(request).await?)
     }
 
     /// Removes a snapshot from all members and returns the remaining ones.
     pub async fn remove_snapshot(&self, name: &str) -> Result<SnapshotsView, Error> {
         let name = utf8_percent_encode(name, &PATH_SEGMENT_ESCAPES);
         let request = self.admin_request(Method::DELETE, &format!("/admin/snapshots/{name}"))?;
-        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute_slow_admin(request).await?)
+    }
+
+    /// Sends an idempotent admin request that may take longer than the admin timeout.
+    async fn execute_slow_admin(&self, request: Request) -> Result<SuccessResponse, Error> {
+        self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await
     }
 
     async fn admin_get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
@@ -490,9 +495,8 @@ impl Client {
         safe: bool,
     ) -> Result<T, Error> {
         let mut request = self.admin_request(Method::POST, path)?;
-        let body = serde_json::to_vec(document).map_err(|error| {
-            Error::refused(ErrorCode::BadParameter, format!("cannot encode the request as JSON: {error}"))
-        })?;
+        let body = serde_json::to_vec(document)
+            .map_err(|error| Error::bad_parameter(format!("cannot encode the request as JSON: {error}")))?;
         request.json(body);
         let answer = self.execute(Route::Admin(endpoints), request, MAX_TIMEOUT, safe, false).await?;
         decode_json(&answer)
@@ -674,7 +678,7 @@ impl Kv for Client {
 }
 
 fn no_admin_endpoint() -> Error {
-    Error::refused(ErrorCode::BadParameter, "no admin endpoint is configured for this client")
+    Error::bad_parameter("no admin endpoint is configured for this client")
 }
 
 fn decode_json<T: DeserializeOwned>(answer: &SuccessResponse) -> Result<T, Error> {

@@ -164,7 +164,10 @@ impl Error {
     /// Returns the version of the key's value after a failed [`Condition`], or `None` if it has no value.
     #[must_use]
     pub fn current_version(&self) -> Option<Version> {
-        self.context.as_ref().filter(|_| self.code == ErrorCode::PreconditionFailed)?.0.parse().ok()
+        if self.code != ErrorCode::PreconditionFailed {
+            return None;
+        }
+        self.context.as_ref()?.0.parse().ok()
     }
 }
 
@@ -213,15 +216,13 @@ impl WriteRequest {
 
     /// Returns the request's condition if that names one state, and otherwise the one that its context stands for.
     fn effective_condition(&self) -> Result<Option<Condition>, Error> {
-        let is_open = matches!(self.condition, None | Some(Condition::Exists));
-        let Some(ContextToken(context)) = self.options.context.as_ref().filter(|_| is_open) else {
+        let (None | Some(Condition::Exists), Some(ContextToken(context))) = (self.condition, &self.options.context)
+        else {
             return Ok(self.condition);
         };
         if context == ABSENT {
             let contradiction = "the context is of a missing key, but the condition requires a value";
-            return self
-                .condition
-                .map_or(Ok(Some(Condition::Absent)), |_| Err(Error::refused(ErrorCode::BadParameter, contradiction)));
+            return self.condition.map_or(Ok(Some(Condition::Absent)), |_| Err(Error::bad_parameter(contradiction)));
         }
         let foreign = "the context is not from a linearizable read; read the key at quorum to get a new one";
         let version = context.parse().map_err(|_| Error::refused(ErrorCode::BadContext, foreign))?;
@@ -321,7 +322,7 @@ impl ReadAnswer {
 }
 
 pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Error {
-    let invalid = |detail: String, reason| Error::refused(ErrorCode::BadParameter, detail).with_reason(reason);
+    let invalid = |detail: String, reason| Error::bad_parameter(detail).with_reason(reason);
     match rejection {
         Rejection::ConditionFailed => {
             let detail = if applied.exists {
@@ -358,5 +359,5 @@ pub(crate) fn not_atomic_error(id: &ObjectId) -> Error {
         "bucket {} has no atomic operations; use a bucket with mode=linearizable, or mode=counter for increments",
         id.bucket
     );
-    Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable)
+    Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable)
 }

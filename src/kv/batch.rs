@@ -176,7 +176,7 @@ pub fn check_count(count: usize) -> Result<(), Error> {
     }
     let detail =
         format!("a batch can have at most {MAX_BATCH_OPS} operations, got {count}; split it into several batches");
-    Err(Error::refused(ErrorCode::BadParameter, detail))
+    Err(Error::bad_parameter(detail))
 }
 
 /// Runs the operations on different objects concurrently, and returns their results in the same order.
@@ -261,7 +261,7 @@ fn too_many_bytes() -> Error {
          separately",
         MAX_RETURNED_BYTES >> 20
     );
-    Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::BatchFull)
+    Error::overloaded(detail).with_reason(ErrorReason::BatchFull)
 }
 
 async fn run_operation<K: Kv + ?Sized>(kv: &K, item: &BatchItem, spent: Duration, full: bool) -> BatchResult {
@@ -362,7 +362,7 @@ mod tests {
     impl Slow {
         async fn admit(&self) -> Result<(), Error> {
             if Some(self.waiting.load(Ordering::Relaxed)) == self.capacity {
-                return Err(Error::refused(ErrorCode::Overloaded, "busy"));
+                return Err(Error::overloaded("busy"));
             }
             self.peak.fetch_max(self.waiting.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
             tokio::task::yield_now().await;

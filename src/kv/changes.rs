@@ -135,7 +135,7 @@ impl ChangeOptions {
 
     /// Validates the limit, the prefix length and the wait.
     pub fn check(&self) -> Result<(), Error> {
-        let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+        let refused = |detail: String| Err(Error::bad_parameter(detail));
         if !(1..=MAX_PAGE_KEYS).contains(&self.limit) {
             return refused(format!("limit must be 1 to {MAX_PAGE_KEYS} changes per page, got {}", self.limit));
         }
@@ -189,7 +189,7 @@ impl Change {
 
     pub(crate) fn of_siblings(key: Key, siblings: Vec<SiblingView>, etag: Option<ETag>, with_values: bool) -> Self {
         let live: Vec<SiblingView> = siblings.into_iter().filter(|sibling| sibling.value.is_some()).collect();
-        let Some(etag) = etag.filter(|_| !live.is_empty()) else { return Self::deleted(key) };
+        let (Some(etag), [_, ..]) = (etag, &live[..]) else { return Self::deleted(key) };
         let expires_at = live.iter().try_fold(Wall(0), |last, sibling| Some(last.max(sibling.expires_at?)));
         let written = Self::written(key, etag, u32::try_from(live.len()).unwrap_or(u32::MAX));
         Self { expires_at, values: with_values.then_some(live), ..written }

@@ -74,25 +74,25 @@ pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_byte
     if let Some(Value { bytes, meta, content_type }) = value {
         if crate::datatypes::redis::is_summary(content_type.as_deref()) {
             let detail = "the value only describes a large collection; copy its elements, as `quorate export` does";
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         if bytes.len() as u64 > max_value_bytes {
             let detail = format!("the value must be at most {max_value_bytes} bytes, got {}", bytes.len());
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
         }
         if meta.keys().any(|name| name.starts_with(RESERVED_META)) {
-            return Err(Error::refused(ErrorCode::BadParameter, "a metadata name must not start with a NUL character"));
+            return Err(Error::bad_parameter("a metadata name must not start with a NUL character"));
         }
         let size: usize = meta.iter().map(|(name, value)| name.len() + value.len()).sum();
         if size > MAX_META {
             let detail = format!("user metadata must be at most {MAX_META} bytes, got {size}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
     }
     let key = options.idempotency_key.as_ref().map_or(1, |key| key.len());
     if !(1..=MAX_IDEMPOTENCY_KEY).contains(&key) {
         let detail = format!("Idempotency-Key must be 1 to {MAX_IDEMPOTENCY_KEY} bytes, got {key}");
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     check_ttl(options.ttl, value.is_none())
 }
@@ -106,7 +106,7 @@ pub(crate) fn check_expiry(expires_at: Wall, ttl: Lifetime, now: Wall) -> Result
     } else {
         return Ok(());
     };
-    Err(Error::refused(ErrorCode::BadParameter, detail))
+    Err(Error::bad_parameter(detail))
 }
 
 /// Returns the lifetime to include in a request's fingerprint. A fixed expiry counts as the time since 1970, which is
@@ -117,7 +117,7 @@ pub(crate) fn requested_lifetime(ttl: Lifetime, expires_at: Option<Wall>) -> Lif
 
 /// Rejects a TTL that is out of range or set on a delete.
 fn check_ttl(ttl: Lifetime, deletes: bool) -> Result<(), Error> {
-    let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+    let refused = |detail: String| Err(Error::bad_parameter(detail));
     match ttl {
         Lifetime::UNSPECIFIED => Ok(()),
         _ if deletes => refused(

@@ -116,7 +116,7 @@ impl BucketDefaults {
 /// Parses the JSON form of a bucket's settings.
 pub(crate) fn parse_spec(settings: serde_json::Value) -> Result<BucketSpec, Error> {
     serde_path_to_error::deserialize(settings)
-        .map_err(|error| Error::refused(ErrorCode::BadParameter, format!("invalid bucket settings: {error}")))
+        .map_err(|error| Error::bad_parameter(format!("invalid bucket settings: {error}")))
 }
 
 /// Lets an application that declares its settings at startup start in a minority, if its node has those settings.

@@ -49,7 +49,7 @@ impl Confirmation {
 
 /// Adds the `named` settings to a bucket's `own`. A null resets a setting or a region's count.
 pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error> {
-    let invalid = || Error::refused(ErrorCode::BadParameter, "invalid bucket settings: expected a JSON object");
+    let invalid = || Error::bad_parameter("invalid bucket settings: expected a JSON object");
     for (name, value) in named.as_object().ok_or_else(invalid)? {
         match (name.as_str(), value) {
             ("regions", Value::Object(_)) => {

@@ -242,4 +242,16 @@ impl Error {
     pub fn refused(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self::new(code, Outcome::NotApplied, detail)
     }
+
+    pub(crate) fn bad_parameter(detail: impl Into<String>) -> Self {
+        Self::refused(ErrorCode::BadParameter, detail)
+    }
+
+    pub(crate) fn not_serving(detail: impl Into<String>) -> Self {
+        Self::refused(ErrorCode::NotServing, detail)
+    }
+
+    pub(crate) fn overloaded(detail: impl Into<String>) -> Self {
+        Self::refused(ErrorCode::Overloaded, detail)
+    }
 }

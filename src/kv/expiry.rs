@@ -11,7 +11,7 @@ impl WriteRequest {
     /// never revives a key, and fails with [`ErrorReason::NoValue`] if that has no value.
     #[must_use]
     pub fn touch(id: ObjectId) -> Self {
-        Self { patch: Some(Patch::Touch), ..Self::delete(id) }
+        Self { patch: Some(Patch::Touch), ..Self::new(id, None) }
     }
 
     /// Makes a put or patch keep the expiry of a key that has a value. Its TTL then applies only if it creates the key.
@@ -49,7 +49,7 @@ impl WriteRequest {
         } else {
             return Ok(());
         };
-        Err(Error::refused(ErrorCode::BadParameter, detail))
+        Err(Error::bad_parameter(detail))
     }
 
     /// Rejects a touch that names no expiry in a bucket without one, so that a forgotten option makes no value permanent.
@@ -60,7 +60,7 @@ impl WriteRequest {
         }
         let detail =
             format!("a touch needs a ttl, because bucket {} has none; `never` removes the expiry", self.id.bucket);
-        Err(Error::refused(ErrorCode::BadParameter, detail))
+        Err(Error::bad_parameter(detail))
     }
 }
 

@@ -145,7 +145,7 @@ impl<'a> PageQuery<'a> {
         let entry = entry.transpose().map_err(|_| {
             let detail = "this cursor is invalid, is from another query, or predates a purge or a drop of the index; \
                           repeat the previous page's query, or start again without a cursor";
-            Error::refused(ErrorCode::BadParameter, detail)
+            Error::bad_parameter(detail)
         })?;
         let after = bounds.entries.position_of(entry.unwrap_or_default());
         Ok(Self { index, bounds, after, cursor_scope, returns_values: options.values })

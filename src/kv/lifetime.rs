@@ -13,6 +13,10 @@ pub const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Time to live of a written value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Lifetime {
@@ -64,7 +68,7 @@ impl fmt::Display for Lifetime {
             Self::Unsaid => f.write_str("bucket default"),
             Self::Forever => f.write_str("never"),
             Self::For(time) => {
-                let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+                let millis = millis(*time);
                 let whole = UNITS.into_iter().find(|(_, unit)| millis > 0 && millis.is_multiple_of(*unit));
                 let (name, unit) = whole.unwrap_or(("ms", 1));
                 write!(f, "{}{name}", millis / unit)

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ETag, Error, ErrorCode, Kv, ReplicaReport, SiblingView};
+use super::{ETag, Error, Kv, ReplicaReport, SiblingView};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, Trace};
 
@@ -64,7 +64,7 @@ impl Default for ListOptions {
 impl ListOptions {
     /// Validates the limit and the prefix length.
     pub fn check(&self) -> Result<(), Error> {
-        let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+        let refused = |detail: String| Err(Error::bad_parameter(detail));
         if !(1..=MAX_PAGE_KEYS).contains(&self.limit) {
             return refused(format!("limit must be 1 to {MAX_PAGE_KEYS} keys per page, got {}", self.limit));
         }
@@ -112,19 +112,20 @@ impl ListCursor {
 
     /// Like [`Self::start_after`], for a position of up to `max_bytes`.
     pub(super) fn open(&self, bucket: &Bucket, prefix: &[u8], max_bytes: usize) -> Result<Bytes, Error> {
-        let refused = |detail: &str| Error::refused(ErrorCode::BadParameter, detail);
-        let damaged = || refused("invalid cursor; send the cursor from the previous page unchanged");
+        let damaged = || Error::bad_parameter("invalid cursor; send the cursor from the previous page unchanged");
         let bytes = URL_SAFE_NO_PAD.decode(&self.0).map(Bytes::from).map_err(|_| damaged())?;
         match bytes.first() {
             Some(&VERSION) if bytes.len() > 1 + CHECKSUM_LEN && bytes.len() <= 1 + CHECKSUM_LEN + max_bytes => {}
             Some(&version) if version > VERSION => {
-                return Err(refused("this cursor comes from a newer release; send it to the node that issued it"));
+                return Err(Error::bad_parameter(
+                    "this cursor comes from a newer release; send it to the node that issued it",
+                ));
             }
             _ => return Err(damaged()),
         }
         let key = bytes.slice(1 + CHECKSUM_LEN..);
         if bytes[1..=CHECKSUM_LEN] != checksum(bucket, prefix, &key) {
-            return Err(refused(
+            return Err(Error::bad_parameter(
                 "this cursor is for another bucket, prefix, delimiter or direction; use the same ones as for the \
                  previous page",
             ));

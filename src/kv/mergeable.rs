@@ -22,13 +22,13 @@ impl WriteRequest {
         if self.value.is_some() {
             let example = data_type.example_update();
             let detail = format!("bucket {bucket} has mode={mode}, so it refuses PUT; send a PATCH such as {example}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NeedsPatch));
+            return Err(Error::bad_parameter(detail).with_reason(ErrorReason::NeedsPatch));
         }
         if self.condition.is_some() {
             return Err(super::atomic::not_atomic_error(&self.id));
         }
         let update = self.as_update().into_owned();
-        update.check(data_type).map_err(|invalid| Error::refused(ErrorCode::BadParameter, invalid.to_string()))?;
+        update.check(data_type).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?;
         let size = update.size();
         if size > rules.max_value {
             let detail = format!("the update must be at most {} bytes, got {size}", rules.max_value);
@@ -130,7 +130,7 @@ pub(crate) fn not_mergeable_error(id: &ObjectId) -> Error {
          {{\"increment\": N}}",
         id.bucket
     );
-    Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotMergeable)
+    Error::bad_parameter(detail).with_reason(ErrorReason::NotMergeable)
 }
 
 impl From<Rejection> for Error {

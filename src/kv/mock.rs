@@ -273,6 +273,15 @@ impl MockKv {
         result.and_then(|answer| failure.map_or(Ok(answer), |(error, _)| Err(error)))
     }
 
+    /// Validates the tokens of a write, and returns its context.
+    fn open_tokens(&self, id: &ObjectId, options: &WriteOptions) -> Result<Option<VersionVector>, Error> {
+        // Writes always build on the latest state, so the floor only needs validating.
+        self.floor(id, options.floor.as_ref())?;
+        let context = options.context.as_ref().map(|token| open_context(&self.keys, id, token)).transpose()?;
+        // Mock buckets are never purged, so the generation is ignored.
+        Ok(context.map(|(_, context)| context))
+    }
+
     fn write_object(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
         let expiry = request.expiry_change();
         request.check_touch_has_expiry(state.buckets.ttl(&state.buckets.stored_id(&request.id).bucket))?;
@@ -280,11 +289,7 @@ impl MockKv {
         let WriteRequest { id, ref options, expires_at, .. } = request;
         let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
-        // Writes always build on the latest state, so the floor only needs validating.
-        self.floor(id, options.floor.as_ref())?;
-        let context = options.context.as_ref().map(|token| open_context(&self.keys, id, token)).transpose()?;
-        // Mock buckets are never purged, so the generation is ignored.
-        let context = context.map(|(_, context)| context);
+        let context = self.open_tokens(id, options)?;
         check_write(value.as_ref(), options, self.rules.max_value as u64)?;
         let request = options.idempotency_key.as_ref().map(|key| {
             let lifetime = requested_lifetime(options.ttl, expires_at);
@@ -312,7 +317,7 @@ impl MockKv {
         state.wall = Wall(state.wall.0 + 1);
         let wall = state.wall;
         let reading = state.clock.next(wall);
-        let default_ttl = state.buckets.ttl(&id.bucket).filter(|_| value.is_some());
+        let default_ttl = if value.is_some() { state.buckets.ttl(&id.bucket) } else { None };
         let mut payload = payload_of(value, wall);
         payload.expires_at = expires_at.or(options.ttl.within(default_ttl).map(|time| wall + time));
         let mut change = Write { payload, supersedes, request };
@@ -435,7 +440,7 @@ impl Kv for MockKv {
 /// Returns the quorum counts for a read at `level`.
 fn read_quorum(level: Level) -> Result<Counted, Error> {
     if level == Level::Any {
-        return Err(Error::refused(ErrorCode::BadParameter, LevelError::AnyReads.to_string()));
+        return Err(Error::bad_parameter(LevelError::AnyReads.to_string()));
     }
     quorum_counts(level)
 }
@@ -449,10 +454,7 @@ fn quorum_counts(level: Level) -> Result<Counted, Error> {
         Level::Three | Level::All => N,
     };
     if !(1..=N).contains(&needed) {
-        return Err(Error::refused(
-            ErrorCode::BadParameter,
-            format!("consistency level must be 1 to {N}, got {needed}"),
-        ));
+        return Err(Error::bad_parameter(format!("consistency level must be 1 to {N}, got {needed}")));
     }
     Ok(Counted { answered: needed.into(), needed: needed.into(), n: N.into(), layout: 1, sloppy: 0 })
 }
@@ -474,7 +476,7 @@ pub struct MockNode {
 
 impl MockNode {
     fn layouts(&self) -> Result<&MockLayouts, Error> {
-        let fresh = || Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet");
+        let fresh = || Error::not_serving("this node is not in a cluster yet");
         self.layouts.as_deref().ok_or_else(fresh)
     }
 
@@ -564,7 +566,7 @@ impl NodeView for MockNode {
     }
 
     fn refuse_if_behind(&self, _: bool) -> Result<(), Error> {
-        let behind = Error::refused(ErrorCode::Overloaded, "the node is overloaded");
+        let behind = Error::overloaded("the node is overloaded");
         let behind = Error { retry_after: Some(Duration::from_secs(1)), ..behind };
         if self.behind.get() { Err(behind) } else { Ok(()) }
     }
@@ -596,7 +598,7 @@ mod tests {
     }
 
     fn write_key(kv: &MockKv, value: Option<Value>, options: &WriteOptions) -> Result<WriteAnswer, Error> {
-        kv.write(WriteRequest { value, ..WriteRequest::delete(id("k")).with_options(options.clone()) })
+        kv.write(WriteRequest::new(id("k"), value).with_options(options.clone()))
     }
 
     fn put(kv: &MockKv, value: &str, context: Option<ContextToken>) -> Result<WriteAnswer, Error> {

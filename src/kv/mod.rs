@@ -83,6 +83,7 @@ pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use handle::{KeyEntry, Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
+pub(crate) use lifetime::millis;
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
@@ -385,7 +386,7 @@ pub trait Kv: Send + Sync {
     ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         let _ = (id, value, expires_at, options);
         let detail = "this Kv implementation does not support expires_at; use ttl";
-        Box::pin(async move { Err(Error::refused(ErrorCode::BadParameter, detail)) })
+        Box::pin(async move { Err(Error::bad_parameter(detail)) })
     }
 
     /// Returns one page of a bucket's change feed, waiting up to [`ChangeOptions::wait`] if there is no change yet.

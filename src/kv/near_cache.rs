@@ -159,7 +159,7 @@ impl NearCache {
     pub(super) async fn fetch_unexpired(&self, id: &ObjectId, options: ReadOptions) -> Result<Option<Bytes>, Error> {
         let Ok([sibling]) = <[_; 1]>::try_from(self.read(id.clone(), options).await?.siblings) else { return Ok(None) };
         let is_unexpired = sibling.expires_at.is_none_or(|expiry| self.0.clock.wall() < expiry);
-        Ok(sibling.value.filter(|_| is_unexpired).map(|value| value.bytes))
+        Ok(if is_unexpired { sibling.value.map(|value| value.bytes) } else { None })
     }
 
     /// Returns the key's only value for use in an outage, even if its subscription has been reset.

@@ -80,7 +80,7 @@ impl From<RangePage> for KeyPage {
 impl ListRange {
     /// Validates the bounds and the delimiter.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+        let refused = |detail: String| Err(Error::bad_parameter(detail));
         for (name, bound) in
             [("start", Some(&self.start)), ("end", self.end.as_ref()), ("delimiter", self.delimiter.as_ref())]
         {

@@ -65,7 +65,7 @@ impl<'a> RangeDelete<'a> {
                 "a delete needs a prefix, start or end that leaves some keys out; to delete every key, run `quorate \
                  bucket purge {bucket}`"
             );
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         let (r, other_level) = listing_levels(listing.r, &defaults);
         Ok(Self {

@@ -225,6 +225,6 @@ mod tests {
         newer["reason"] = json!("not_invented_yet");
         assert_eq!(decode(newer), Error::refused(ErrorCode::LayoutRefused, "no"));
         assert!(Error::refused(ErrorCode::Unexpected, "cannot load from the origin: 500").is_origin_failure());
-        assert_eq!(Error::refused(ErrorCode::BadParameter, "key \"force goes on\"").reason(), None);
+        assert_eq!(Error::bad_parameter("key \"force goes on\"").reason(), None);
     }
 }

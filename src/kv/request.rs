@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
-use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::{Condition, Error, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::ExpiryChange;
 use crate::protocol::types::retry::AttemptLookup;
@@ -83,25 +83,11 @@ pub struct WriteRequest {
 }
 
 impl WriteRequest {
-    /// Creates a put with default options.
-    #[must_use]
-    pub fn put(id: ObjectId, value: impl Into<Value>) -> Self {
-        Self { value: Some(value.into()), ..Self::delete(id) }
-    }
-
-    /// Returns the rules that apply to this write in a bucket that has `rules`.
-    pub(crate) fn rules(&self, rules: BucketRules) -> BucketRules {
-        let max_value = if self.patch.is_some() { LARGEST_MERGED_OBJECT } else { LARGEST_OBJECT };
-        let lifted = BucketRules { max_value, max_object: LARGEST_MERGED_OBJECT, max_siblings: u32::MAX, ..rules };
-        if self.ignores_limits { lifted } else { rules }
-    }
-
-    /// Creates a delete with default options.
-    #[must_use]
-    pub fn delete(id: ObjectId) -> Self {
+    /// Creates a write of `value`, or without one a delete, with default options.
+    pub(crate) fn new(id: ObjectId, value: Option<Value>) -> Self {
         Self {
             id,
-            value: None,
+            value,
             options: WriteOptions::default(),
             expires_at: None,
             condition: None,
@@ -115,19 +101,38 @@ impl WriteRequest {
         }
     }
 
+    /// Creates a put with default options.
+    #[must_use]
+    pub fn put(id: ObjectId, value: impl Into<Value>) -> Self {
+        Self::new(id, Some(value.into()))
+    }
+
+    /// Returns the rules that apply to this write in a bucket that has `rules`.
+    pub(crate) fn rules(&self, rules: BucketRules) -> BucketRules {
+        let max_value = if self.patch.is_some() { LARGEST_MERGED_OBJECT } else { LARGEST_OBJECT };
+        let lifted = BucketRules { max_value, max_object: LARGEST_MERGED_OBJECT, max_siblings: u32::MAX, ..rules };
+        if self.ignores_limits { lifted } else { rules }
+    }
+
+    /// Creates a delete with default options.
+    #[must_use]
+    pub fn delete(id: ObjectId) -> Self {
+        Self::new(id, None)
+    }
+
     /// Creates an increment with default options. Without a TTL it keeps the key's expiry.
     #[must_use]
     pub fn increment(id: ObjectId, amount: i64) -> Self {
-        Self { patch: Some(Patch::Increment(amount)), ..Self::delete(id) }
+        Self { patch: Some(Patch::Increment(amount)), ..Self::new(id, None) }
     }
 
     /// Creates an update of a counter, set or map with default options. Without a TTL it keeps the key's expiry.
     #[must_use]
     pub fn update(id: ObjectId, update: Update) -> Self {
-        Self { patch: Some(update.into()), ..Self::delete(id) }
+        Self { patch: Some(update.into()), ..Self::new(id, None) }
     }
 
-    /// Makes the write fail with [`ErrorCode::PreconditionFailed`] unless the condition holds.
+    /// Makes the write fail with [`PreconditionFailed`](super::ErrorCode::PreconditionFailed) unless the condition holds.
     #[must_use]
     pub fn with_condition(self, condition: Condition) -> Self {
         Self { condition: Some(condition), ..self }
@@ -189,7 +194,7 @@ impl WriteRequest {
     /// Rejects fields that contradict each other.
     pub(crate) fn check_fields(&self) -> Result<(), Error> {
         if self.value.is_some() && self.patch.is_some() {
-            return Err(Error::refused(ErrorCode::BadParameter, "a write has either a value or a patch, not both"));
+            return Err(Error::bad_parameter("a write has either a value or a patch, not both"));
         }
         self.check_expiry_change()
     }
@@ -211,7 +216,7 @@ impl WriteRequest {
         if self.is_atomic() || self.expiry_change() != ExpiryChange::Replace {
             let detail =
                 "this Kv implementation supports no conditions, patches or keep_ttl; it must implement `submit`";
-            let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
+            let error = Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
         let Self {
@@ -238,5 +243,5 @@ impl WriteRequest {
 }
 
 fn expiring_delete() -> Error {
-    Error::refused(ErrorCode::BadParameter, "a delete cannot expire; omit expires_at")
+    Error::bad_parameter("a delete cannot expire; omit expires_at")
 }

@@ -283,7 +283,9 @@ impl<K: Kv> Session<K> {
         }
         let answer = self.kv.submit(request).await?;
         tokens.floor = Some(answer.floor.clone());
-        if let Some(context) = answer.context.as_ref().filter(|_| self.keeps_contexts) {
+        if self.keeps_contexts
+            && let Some(context) = &answer.context
+        {
             tokens.context = Some(context.clone());
         }
         Ok(answer)

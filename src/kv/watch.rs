@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ETag, Error, ErrorCode, MAX_CHANGES_WAIT, ReadAnswer, ReadOptions};
+use super::{ETag, Error, MAX_CHANGES_WAIT, ReadAnswer, ReadOptions};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
@@ -73,5 +73,5 @@ pub(crate) fn check_wait(wait: Duration) -> Result<(), Error> {
     if wait <= MAX_CHANGES_WAIT {
         return Ok(());
     }
-    Err(Error::refused(ErrorCode::BadParameter, format!("wait must be at most {MAX_CHANGES_WAIT:?}, got {wait:?}")))
+    Err(Error::bad_parameter(format!("wait must be at most {MAX_CHANGES_WAIT:?}, got {wait:?}")))
 }

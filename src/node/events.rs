@@ -53,7 +53,7 @@ struct Follower {
 }
 
 pub(super) fn stream(node: &Node) -> impl Stream<Item = NodeEvent> + Send + Unpin + use<> {
-    let store = node.services().state.replica.identity().store();
+    let store = node.services().state.store();
     let mut follower = Follower { node: node.clone(), store, layout: None, started: None, pending: VecDeque::new() };
     follower.compare();
     Box::pin(futures_util::stream::unfold(follower, |mut follower| async move {
@@ -81,10 +81,12 @@ impl Follower {
         if self.layout.as_ref() == Some(layout) {
             return;
         }
+
         let earlier = self.layout.replace(layout.clone());
         if std::mem::replace(&mut self.store, snapshot.me) != snapshot.me {
             self.pending.push_back(NodeEvent::Rejoined);
         }
+
         for Member { store, name, region, .. } in earlier.iter().flat_map(Layout::members).cloned() {
             if layout.member_by_store(store).is_none() {
                 self.pending.push_back(NodeEvent::MemberRemoved { name, region });
@@ -95,6 +97,7 @@ impl Follower {
                 self.pending.push_back(NodeEvent::MemberJoined { name, region });
             }
         }
+
         let Some(history) = layout.fleet_history() else { return };
         let earlier = earlier.and_then(|earlier| earlier.fleet_history());
         let has_new_loss = earlier.map_or(history.state.is_lost(), |earlier| history.may_lack_writes_of(&earlier));

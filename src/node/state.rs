@@ -26,8 +26,9 @@ use crate::features::pubsub::Broker;
 use crate::features::transactions::Transactor;
 use crate::features::usage::Usage;
 use crate::features::watch::Watches;
+use crate::kv::Error;
 use crate::kv::admin::DiskFault;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::millis;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::security::Security;
@@ -38,6 +39,7 @@ use crate::protocol::ring::Layout;
 use crate::protocol::ring::bootstrap::seedless;
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{StoreId, Wall};
 
 pub(super) const MISSES_LAYOUT: &str = "its disk is slow or hung, and has not stored the newest layout";
 /// The reason that a node which cannot fetch the newest layout is not ready.
@@ -104,6 +106,15 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
+    pub(super) fn store(&self) -> StoreId {
+        self.replica.identity().store()
+    }
+
+    /// Returns the wall time, even if the other members have not confirmed this node's clock.
+    pub(super) fn estimated_time(&self) -> Wall {
+        self.peers.clock().now().estimate()
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
@@ -140,7 +151,8 @@ impl NodeState {
             JoinState::Starting => "it is starting".to_owned(),
             JoinState::Waiting(reason) | JoinState::Refused(reason) => reason,
         };
-        let mut error = Error::refused(ErrorCode::NotServing, format!("this node is not serving requests: {reason}"));
+
+        let mut error = Error::not_serving(format!("this node is not serving requests: {reason}"));
         error.retry_after = Some(Duration::from_millis(500 + self.env.entropy.below(1000)));
         Err(error)
     }
@@ -159,7 +171,7 @@ impl NodeState {
     /// Returns the injected disk fault, if any.
     pub(super) fn disk_fault(&self) -> Option<DiskFault> {
         let time = self.fault_injection.as_ref()?.disk.current()?;
-        let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let ms = millis(time);
         Some(if time == FlushDelay::HANG { DiskFault::Hang {} } else { DiskFault::Slow { ms } })
     }
 
@@ -198,6 +210,7 @@ impl NodeState {
         // `owes` (pending hints) is filled in separately for each peer.
         let owes = false;
         let catching_up = self.peers.has_incoming_hints();
+
         let flags = PeerFlags {
             mints_not: writes_blocked,
             read_only,
@@ -217,5 +230,5 @@ impl NodeState {
 }
 
 pub(super) fn not_in_cluster_error() -> Error {
-    Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet")
+    Error::not_serving("this node is not in a cluster yet")
 }

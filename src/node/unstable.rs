@@ -8,9 +8,10 @@ use tokio::io::DuplexStream;
 use super::Node;
 use crate::datatypes::btree::TreeId;
 use crate::dynamo::coordinator::ListPlan;
-use crate::kv::{Error, ErrorCode, LIST_BYTES};
+use crate::features::transactions::scan_plan;
+use crate::kv::{Error, ErrorCode};
+use crate::platform::env::Pages;
 use crate::platform::env::Tasks;
-use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key};
 use crate::server::listener::accept::{Protocol, ServeLimits};
 use crate::server::listener::connections::Connections;
@@ -53,27 +54,18 @@ pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
 
 /// Counts the pages and heads of a bucket's collections, at quorum.
 pub async fn count_pages(node: &Node, bucket: &Bucket) -> Result<usize, Error> {
+    let fetch = |after| async move {
+        let plan = scan_plan(bucket.hidden(), after, Duration::from_secs(5), node.env().clock.wall());
+        node.services().state.coordinator.list(&ListPlan { keys: 10_000, ..plan }).await
+    };
+    let mut pages = Pages::new(bytes::Bytes::new(), fetch, |page| page.upto.clone());
+
     let mut count = 0;
-    let mut after = Some(bytes::Bytes::new());
-    while let Some(from) = after {
-        let plan = ListPlan {
-            bucket: bucket.hidden(),
-            prefix: bytes::Bytes::new(),
-            after: from,
-            keys: 10_000,
-            bytes: LIST_BYTES,
-            values: false,
-            r: Level::Quorum,
-            timeout: Duration::from_secs(5),
-            trace: None,
-            now: node.env().clock.wall(),
-        };
-        let page = node.services().state.coordinator.list(&plan).await?;
+    while let Some(page) = pages.next().await? {
         if !page.gaps.is_empty() {
             return Err(Error::refused(ErrorCode::QuorumUnavailable, "too few replicas responded"));
         }
         count += page.keys.into_iter().flat_map(|(key, _)| Key::new(key)).filter(TreeId::is_part).count();
-        after = page.upto;
     }
     Ok(count)
 }

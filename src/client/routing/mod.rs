@@ -96,8 +96,10 @@ impl Client {
 
     /// Returns the members to try, in order, for a request on an object or for any other request.
     pub(super) fn choose_members(&self, id: Option<&ObjectId>) -> Vec<Arc<Member>> {
-        let topology = self.inner.router.topology.load();
-        topology.as_ref().filter(|_| self.routes).map(|topology| topology.choose(id)).unwrap_or_default()
+        match &*self.inner.router.topology.load() {
+            Some(topology) if self.routes => topology.choose(id),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the `host:port` of the member to which a request on this object would go first.

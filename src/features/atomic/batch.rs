@@ -113,7 +113,8 @@ impl<'a> Batch<'a> {
                 Err(RoundError::Fatal(error)) => break error,
                 Err(RoundError::Retry(error)) => error,
             };
-            let delay = BACKOFF.delay(retries, env.entropy.u64());
+
+            let delay = env.backoff(BACKOFF, retries);
             if time_left(self.deadline, env.clock.now()) <= delay {
                 break error;
             }
@@ -121,6 +122,7 @@ impl<'a> Batch<'a> {
             env.clock.sleep(delay).await;
             retries += 1;
         };
+
         let error = if self.attempts.may_have_applied() && !env.buggify.breaks(bugs::DEFEAT_MEANS_NOT_APPLIED) {
             let detail = format!("the write may have been applied; read the key to check (cause: {})", error.detail);
             Error { code: ErrorCode::WriteTimeout, outcome: Outcome::Unknown, detail, ..error }

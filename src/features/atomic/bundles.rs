@@ -89,7 +89,10 @@ pub(super) enum Phase {
 
 /// Returns the phase of an operation whose messages can be bundled.
 pub(super) fn phase_of(plan: &AtomicPlan) -> Option<Phase> {
-    match plan.operation.step().filter(|_| plan.trace.is_none())? {
+    if plan.trace.is_some() {
+        return None;
+    }
+    match plan.operation.step()? {
         Step::Lock { lock, yields: false, .. } => Some(Phase::Lock(lock.attempt.slot)),
         Step::Release { attempt, .. } => Some(Phase::Release(attempt.slot)),
         _ => None,
@@ -165,7 +168,9 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
             let mut lanes = self.lanes.lock();
             let Some(mut all) = lanes.remove(&lane) else { return };
             let rest = all.split_off(all.len().min(MAX_PARTS));
-            lanes.extend((!rest.is_empty()).then_some((lane, rest)));
+            if !rest.is_empty() {
+                lanes.insert(lane, rest);
+            }
             all
         };
         let timeout = waiting.iter().map(|waiting| waiting.timeout).min().unwrap_or_default();

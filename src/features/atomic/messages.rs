@@ -8,6 +8,7 @@ use prost::{Message, Oneof};
 use super::step_messages::WireStep;
 use crate::datatypes::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection};
 use crate::datatypes::redis::{Program, Protocol};
+use crate::kv::millis;
 use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
 use crate::platform::transport::messages::{QuorumCounts, RefusalReply, Target};
 use crate::protocol::types::Wall;
@@ -215,10 +216,6 @@ pub(crate) struct WireApplied {
     gc_epoch: u64,
     #[prost(uint32, tag = "10")]
     backlog: u32,
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl From<Program> for WireProgram {

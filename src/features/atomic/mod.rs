@@ -38,7 +38,7 @@ use crate::dynamo::coordinator::Coordinator;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
-use crate::kv::{Counted, Error, ErrorCode};
+use crate::kv::{Counted, Error};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::probes::SupportProbe;
@@ -192,10 +192,7 @@ impl Proposer {
     fn check_not_stale(&self, plan: &AtomicPlan) -> Result<(), Error> {
         if plan.operation.idempotency.is_some() && self.inner.peers.has_stalled(STALE_REQUEST_TIME) {
             let detail = "a node has just resumed from a pause, and cannot tell how old the request is; retry";
-            return Err(Error {
-                retry_after: Some(STALE_REQUEST_TIME),
-                ..Error::refused(ErrorCode::NotServing, detail)
-            });
+            return Err(Error { retry_after: Some(STALE_REQUEST_TIME), ..Error::not_serving(detail) });
         }
         Ok(())
     }
@@ -206,7 +203,7 @@ impl Proposer {
             return Ok(located);
         }
         let detail = format!("bucket {} was deleted during the request; retry", id.bucket);
-        Err(self.coordinator().with_retry_after(Error::refused(ErrorCode::NotServing, detail)))
+        Err(self.coordinator().with_retry_after(Error::not_serving(detail)))
     }
 
     /// Returns the votes that a round at `level` needs, or an error if too few replicas are up.
@@ -220,7 +217,7 @@ impl Proposer {
                      not; omit w, or use quorum",
                     located.id.bucket
                 );
-                return Err(Error::refused(ErrorCode::BadParameter, detail));
+                return Err(Error::bad_parameter(detail));
             }
             // The number of replicas is shrinking, and `level` is a majority only of the new ones.
             Some(_) => requirement = self.coordinator().write_requirement(located, Level::Quorum)?,

@@ -11,7 +11,7 @@ use crate::datatypes::atomic::{Action, Applied, Operation, Register, Step};
 use crate::datatypes::btree::{PageCache, PageRef, Pages};
 use crate::datatypes::transactions::TooLarge;
 use crate::dynamo::coordinator::time_left;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::causality::decode_object;
 use crate::protocol::quorum::Level;
@@ -64,7 +64,7 @@ impl<'a> PageLoader<'a> {
             if self.pages.held_bytes() > LARGE_BYTES && !self.pages.is_flush() && self.large.is_none() {
                 let permit = Arc::clone(&inner.pages.large_requests).acquire_owned();
                 let permit = inner.env.timeout(time_left(deadline, inner.env.clock.now()), permit).await;
-                let busy = || Error::refused(ErrorCode::Overloaded, "this node is reading too many large collections");
+                let busy = || Error::overloaded("this node is reading too many large collections");
                 self.large = Some(permit.ok().and_then(Result::ok).ok_or_else(busy)?);
             }
             let loads: Vec<_> = missing.into_iter().map(|wanted| self.load_page(bucket, wanted, deadline)).collect();

@@ -46,7 +46,7 @@ impl Proposer {
         }
         let result_of = |state: Register| {
             let read = state.into_read();
-            let entry = read.entry.filter(|_| plan.operation.returns_entry(read.version));
+            let entry = if plan.operation.returns_entry(read.version) { read.entry } else { None };
             Applied { entry, gc_epoch: if is_peek { gc_epoch.0 } else { 0 }, ..read }
         };
         let CoordinatedRead { object, epoch, mut counted, explain, .. } = found;

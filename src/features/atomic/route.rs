@@ -101,8 +101,7 @@ impl Proposer {
         uncertain: &mut Option<Error>,
     ) -> Result<AtomicResult, Error> {
         let requirement = self.votes_needed(located, plan.level)?;
-        let to_error =
-            |error: crate::protocol::quorum::LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
+        let to_error = |error: crate::protocol::quorum::LevelError| Error::bad_parameter(error.to_string());
         requirement.check_durable(plan.durable as usize).map_err(to_error)?;
         let mut proposers = self.proposers(located);
         let silence = Silence(&self.inner.peers);

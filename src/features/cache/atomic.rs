@@ -128,7 +128,7 @@ impl Cache {
             (Some(target), Some(operation), Ok(level)) => {
                 self.apply_here(&target, &operation, level, self.env.clock.now() + caller.budget).await
             }
-            _ => Err(Error::refused(ErrorCode::NotServing, "the cache's owners or settings are changing; retry")),
+            _ => Err(Error::not_serving("the cache's owners or settings are changing; retry")),
         };
         match result {
             Ok(applied) => OperationReply { applied: Some(applied.into()), ..OperationReply::default() },
@@ -200,7 +200,8 @@ impl Cache {
         let stored = self.table.peek_as_use(target);
         let nothing = CacheRecord::default();
         let record = stored.as_ref().map_or(&nothing, |entry| &entry.record);
-        let current = entry_of(record).filter(|_| stored.as_ref().is_some_and(|entry| entry.is_fresh(now)));
+        let is_fresh = stored.as_ref().is_some_and(|entry| entry.is_fresh(now));
+        let current = if is_fresh { entry_of(record) } else { None };
         let current = current.filter(|entry| !entry.is_expired(time.earliest()));
         let unchanged = |output| result_of(output, record, current.as_ref());
 
@@ -211,8 +212,10 @@ impl Cache {
             }
             None => {}
             Some(0) => {
-                let sum = current.as_ref().filter(|_| matches!(operation.action, Action::Increment(..)));
-                let output = sum.map(|entry| entry.value.clone()).unwrap_or_default();
+                let output = match (&operation.action, &current) {
+                    (Action::Increment(..), Some(sum)) => sum.value.clone(),
+                    _ => Bytes::new(),
+                };
                 return Ok((Applied { replayed: true, ..unchanged(Ok(output)) }, None));
             }
             Some(_) => {
@@ -233,15 +236,17 @@ impl Cache {
             Ok((Change::Put(entry), output)) => (Some(entry).filter(|entry| !entry.is_expired(wall)), output),
             Ok((Change::Delete, output)) => (None, output),
             Ok((Change::Keep, output)) => {
-                let entry = current.clone().filter(|_| operation.returns_entry(version));
+                let entry = if operation.returns_entry(version) { current.clone() } else { None };
                 // Otherwise the entry of a former owner could arrive, and undo a delete that has found nothing.
                 let needs_marker = stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
-                let delivery = needs_marker.then(|| {
+                let delivery = if needs_marker {
                     let version = self.contacts.tick();
                     let marker =
                         CacheRecord { version, written: version, requests: vec![NO_REQUEST], ..CacheRecord::default() };
-                    self.deliver(target, &marker, target.bucket.all_owners(target.partition), timeout)
-                });
+                    Some(self.deliver(target, &marker, target.bucket.all_owners(target.partition), timeout))
+                } else {
+                    None
+                };
                 return Ok((Applied { entry, ..unchanged(Ok(output)) }, delivery));
             }
             Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
@@ -304,6 +309,6 @@ fn record_for(bucket: &CacheBucket, entry: Entry, now: Wall) -> CacheRecord {
 
 /// Builds a result. The version is the content hash that reads return as the ETag.
 fn result_of(output: Result<Bytes, Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
-    let digest = record.digest[..].try_into().ok().filter(|_| entry.is_some());
+    let digest = if entry.is_some() { record.digest[..].try_into().ok() } else { None };
     Applied::new(output, Version(digest.map_or(0, u128::from_be_bytes)), entry)
 }

@@ -170,17 +170,21 @@ pub(super) async fn load(
 fn to_record(target: &Target, answer: ReadAnswer, now: Wall) -> CacheRecord {
     let ReadAnswer { mut siblings, context, floor, etag, .. } = answer;
     let has_siblings = siblings.len() > 1;
-    let only = siblings.pop().filter(|_| !has_siblings);
+    let only = if has_siblings { None } else { siblings.pop() };
     let left_ms = only.as_ref().and_then(|only| only.expires_at).map_or(u64::MAX, |at| at.0.saturating_sub(now.0));
     let record = only.map(|only| record_of(only.value, only.written_at)).unwrap_or_default();
     let record = target.bucket.with_lifetimes(record, target.bucket.ttl);
+
     // The copy must not outlive the stored value, even as a stale one.
     let ttl_ms = record.ttl_ms.min(left_ms);
     CacheRecord {
         ttl_ms,
         stale_while_revalidate_ms: record.stale_while_revalidate_ms.min(left_ms - ttl_ms),
         stale_if_error_ms: record.stale_if_error_ms.min(left_ms - ttl_ms),
-        digest: etag.filter(|_| record.value.is_some()).map(|etag| etag.digest.0.to_vec()).unwrap_or_default(),
+        digest: match etag {
+            Some(etag) if record.value.is_some() => etag.digest.0.to_vec(),
+            _ => Vec::new(),
+        },
         backing: Some(Box::new(BackingVersion { context: context.0, floor: floor.0, has_siblings, awaited: None })),
         ..record
     }

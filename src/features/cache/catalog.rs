@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::entry::millis;
 use super::messages::{CacheKey, CacheRecord};
 use super::moves::Moves;
 use super::settings::DEFAULT_TTL;
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::kv::Counted;
 use crate::kv::admin::CacheSettings;
+use crate::kv::millis;
 use crate::platform::env::Entropy;
 use crate::protocol::ring::change::has_same_owners;
 use crate::protocol::ring::{BucketSettings, Layout};

@@ -52,9 +52,9 @@ struct Peer {
 impl Peer {
     fn count_miss(&mut self, token: Option<Token>) {
         self.missed_by_peer += 1;
-        match token.filter(|_| self.missed_tokens.len() < MAX_MISSED_TOKENS) {
-            Some(token) => self.missed_tokens.push(token.0),
-            None => self.missed_tokens.clear(),
+        match token {
+            Some(token) if self.missed_tokens.len() < MAX_MISSED_TOKENS => self.missed_tokens.push(token.0),
+            _ => self.missed_tokens.clear(),
         }
     }
 
@@ -354,7 +354,7 @@ mod tests {
         for (token, action) in (0..).map(Token).zip(actions) {
             match action {
                 0 | 1 => {
-                    writer.count_miss(Some(token).filter(|_| action == 0 || !has_unknown_keys));
+                    writer.count_miss((action == 0 || !has_unknown_keys).then_some(token));
                     uncovered.push(token);
                 }
                 2 => in_flight = writer.misses(),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::messages::CacheRecord;
+use crate::kv::millis;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
 use crate::protocol::causality::Dot;
 use crate::protocol::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
@@ -18,10 +19,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) const KEEP_FOR_RELOAD_MS: u64 = 600_000;
 /// The context and floor of values that have no causal history. Writes to such buckets ignore both.
 const NO_HISTORY: &str = "cache";
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// Builds a record without lifetimes.
 pub(super) fn record_of(value: Option<Value>, written_at: Wall) -> CacheRecord {

@@ -177,9 +177,10 @@ pub(super) fn serve(cache: &Arc<Cache>) {
 
 /// Returns the owners that a key has gained while a write to it was under way. They may have its former entry already.
 pub(super) fn owners_gained_since(cache: &Cache, Target { bucket, partition, .. }: &Target) -> Vec<StoreId> {
-    let Some(current) = Handoff::applies_to(bucket).then(|| cache.bucket(&bucket.name)).flatten() else {
+    if !Handoff::applies_to(bucket) {
         return Vec::new();
-    };
+    }
+    let Some(current) = cache.bucket(&bucket.name) else { return Vec::new() };
     current
         .owners(&bucket.region, *partition)
         .filter(|owner| bucket.all_owners(*partition).all(|former| former != *owner))
@@ -207,19 +208,21 @@ pub(super) fn start(cache: &Arc<Cache>, entries: Vec<Departing>) {
 /// Waits until a member that has left has passed on its entries.
 pub(super) async fn finish_handoff(cache: &Arc<Cache>) {
     cache.maintain();
-    while cache.handoff.running.load(Ordering::Acquire) > 0 {
-        cache.env.clock.sleep(RETRY_DELAY).await;
-    }
+    let has_finished = || cache.handoff.running.load(Ordering::Acquire) == 0;
+    cache.env.no_deadline().wait_until(RETRY_DELAY, has_finished).await;
 }
 
 pub(super) async fn send(cache: &Cache, mut entries: Vec<Departing>) {
     let clock = &cache.env.clock;
     let mut accepted_at = clock.now();
-    while let Some(last) = entries.last().filter(|_| clock.now().since(accepted_at) < MAX_STALL) {
+    while let Some(last) = entries.last()
+        && clock.now().since(accepted_at) < MAX_STALL
+    {
         let Some(receiver) = last.receiver(cache) else {
             entries.pop();
             continue;
         };
+
         let mut offer = Offer { owned_in: last.bucket.layout().version(), ..Offer::default() };
         let mut bytes = 0;
         for Departing { bucket, key, entry } in
@@ -233,6 +236,7 @@ pub(super) async fn send(cache: &Cache, mut entries: Vec<Departing>) {
             offer.keys.push(key);
             offer.records.push(entry.to_wire(clock.now()));
         }
+
         match cache.peers.send(receiver, &offer, RPC_TIMEOUT).await {
             Ok(true) => {
                 entries.truncate(entries.len() - offer.keys.len());
@@ -261,7 +265,7 @@ async fn receive(cache: &Cache, caller: &Caller, Offer { owned_in, keys, records
         let outdated_below =
             replies.iter().try_fold(0, |latest, reply| Some(*reply.versions.get(index)?.max(&latest)))?;
         if record.version >= outdated_below && cache.table.needs_peers(&target, now) {
-            record.age_ms = record.age_ms.saturating_add(super::entry::millis(now.since(arrived)));
+            record.age_ms = record.age_ms.saturating_add(crate::kv::millis(now.since(arrived)));
             cache.contacts.observe_clock(record.version);
             cache.table.adopt(&target, record);
         }

@@ -66,10 +66,10 @@ impl Required {
         let regions = target.bucket.layout().regions().filter(|region| is_global || *region == home);
         let groups: Vec<_> = regions.map(group).collect();
         match groups.iter().find(|group| group.needed > group.owners.len()) {
-            Some(Group { region, owners, needed }) => Err(Error::refused(
-                ErrorCode::BadParameter,
-                format!("w={level} requires {needed} owners, but the key has {} in region {region}", owners.len()),
-            )),
+            Some(Group { region, owners, needed }) => Err(Error::bad_parameter(format!(
+                "w={level} requires {needed} owners, but the key has {} in region {region}",
+                owners.len()
+            ))),
             None => Ok(Self(groups)),
         }
     }
@@ -109,7 +109,9 @@ impl Cache {
         let mut delivery = Delivery { confirmed: BTreeSet::new(), marker: change.to_marker(), pending: Vec::new() };
         for owner in reachable {
             if owner == self.me {
-                delivery.confirmed.extend(self.apply(target, change.clone(), ChangeFrom::ThisRegion).then_some(owner));
+                if self.apply(target, change.clone(), ChangeFrom::ThisRegion) {
+                    delivery.confirmed.insert(owner);
+                }
                 continue;
             }
             let is_local = self.local_owners(target).any(|local| local == owner);
@@ -174,14 +176,18 @@ impl Cache {
             else {
                 // Counted before the client is answered, so that its next read through this node carries the count.
                 optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
-                let shortfall = shortfall.filter(|_| !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL));
-                return shortfall.map_or(Ok(()), |shortfall| {
+                if let Some(shortfall) = shortfall
+                    && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
+                {
                     let detail = format!("only {shortfall} confirmed the write; retry, or use a lower w");
-                    Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
-                });
+                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
+                }
+                return Ok(());
             };
             optional.remove(&owner);
-            delivery.confirmed.extend(has_confirmed.then_some(owner));
+            if has_confirmed {
+                delivery.confirmed.insert(owner);
+            }
         }
     }
 

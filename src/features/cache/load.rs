@@ -14,8 +14,8 @@ use super::revalidate::REVALIDATION_WAIT;
 use super::settings::ttl_required;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::{Finished, Found, Load, Step};
+use crate::kv::Error;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
-use crate::kv::{Error, ErrorCode};
 use crate::platform::env::bugs;
 use crate::platform::request::{self, CallerTrace, OpenSpan, RequestContext};
 use crate::protocol::types::{Key, Mono, StoreId};
@@ -76,7 +76,13 @@ impl Cache {
             }
             let now = self.env.clock.now();
             // A caller that has waited may have left, and its lease would block the key. It must request one again.
-            let load_id = if has_source { Some(self.env.entropy.u64()) } else { lease.filter(|_| !has_waited) };
+            let load_id = if has_source {
+                Some(self.env.entropy.u64())
+            } else if has_waited {
+                None
+            } else {
+                lease
+            };
             let (mut result, until) = match self.table.next_step(target, load_id, now)? {
                 Step::Serve(Found { outcome: LookupOutcome::Miss, .. }) if has_waited => {
                     return Ok(Found::new(LookupOutcome::Pending, None));
@@ -177,9 +183,9 @@ impl Cache {
     }
 
     async fn fetch(&self, target: &Target, previous: Option<&Entry>) -> Result<CacheRecord, LoadError> {
-        let host = self.host.get().ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is starting"))?;
+        let host = self.host.get().ok_or_else(|| Error::not_serving("this node is starting"))?;
         let Source::Origin(template) = &target.bucket.source else {
-            let previous = previous.filter(|_| !self.env.buggify.breaks(bugs::LOAD_IGNORES_AWAITED_WRITES));
+            let previous = if self.env.buggify.breaks(bugs::LOAD_IGNORES_AWAITED_WRITES) { None } else { previous };
             return Ok(backing::load(&**host, target, previous, &*self.env.clock).await?);
         };
         let request = OriginRequest {

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use super::backing::Recency;
 use super::catalog::{CacheBucket, Source, Target};
 use super::contact::CONTACT_TIME;
-use super::entry::{Entry, answer_of, millis};
+use super::entry::{Entry, answer_of};
 use super::messages::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use super::revalidate::REVALIDATION_WAIT;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
+use crate::kv::millis;
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::request::CallerTrace;
@@ -24,8 +25,11 @@ impl Cache {
     pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
         let now = self.env.clock.now();
         let entry = self.table.get(self.catalog().buckets.get(bucket)?, key, now)?;
-        let is_usable = entry.is_fresh(now) && accepted(entry.record.content_type.as_deref());
-        let value = entry.record.value.clone().filter(|_| is_usable)?;
+        if !entry.is_fresh(now) || !accepted(entry.record.content_type.as_deref()) {
+            return None;
+        }
+
+        let value = entry.record.value.clone()?;
         self.metrics.cache.hits.inc();
         Some(value)
     }
@@ -34,8 +38,10 @@ impl Cache {
     pub(crate) fn read_local(&self, bucket: &CacheBucket, key: &Key, floor: Option<&FloorToken>) -> Option<CacheRead> {
         let now = self.env.clock.now();
         let entry = self.table.get(bucket, key.as_bytes(), now)?;
-        (entry.is_fresh(now) && !self.must_bypass(bucket, key, &entry, floor))
-            .then(|| self.respond(bucket, entry.partition, CacheOutcome::Hit, Some(&entry), now))
+        if !entry.is_fresh(now) || self.must_bypass(bucket, key, &entry, floor) {
+            return None;
+        }
+        Some(self.respond(bucket, entry.partition, CacheOutcome::Hit, Some(&entry), now))
     }
 
     /// Reads a key through its first owner. Returns `None` if the caller must read the backing bucket instead.
@@ -47,7 +53,8 @@ impl Cache {
         on_miss: OnMiss,
     ) -> Result<Option<CacheRead>, Error> {
         let target = Target::new(bucket, key);
-        let lease = (on_miss == OnMiss::Lease && bucket.source == Source::Callers).then(|| self.env.entropy.u64());
+        let wants_lease = on_miss == OnMiss::Lease && bucket.source == Source::Callers;
+        let lease = if wants_lease { Some(self.env.entropy.u64()) } else { None };
         let (grantor, result) = self.lookup(&target, lease, options.timeout).await;
         let Found { outcome, entry } =
             self.or_stale(&target, result).inspect_err(|_| self.count(CacheOutcome::Miss))?;
@@ -72,7 +79,7 @@ impl Cache {
             }
         };
         let read = self.respond(bucket, target.partition, reported, entry.as_deref(), self.env.clock.now());
-        let lease = lease.filter(|_| outcome == LookupOutcome::Leased).map(|load| Lease { grantor, load });
+        let lease = if outcome == LookupOutcome::Leased { lease.map(|load| Lease { grantor, load }) } else { None };
         Ok(Some(CacheRead { lease, ..read }))
     }
 
@@ -105,7 +112,7 @@ impl Cache {
             }
             let Ok(_permit) = self.env.timeout(timeout, self.forwarded_reads.acquire()).await else {
                 let detail = "too many cache reads on this node are waiting for loads; retry later";
-                return (self.me, Err(Error::refused(ErrorCode::Overloaded, detail)));
+                return (self.me, Err(Error::overloaded(detail)));
             };
             let reply = tokio::select! {
                 biased;
@@ -156,7 +163,9 @@ impl Cache {
         }
         if let Some(error) = &reply.error {
             // The load may have withdrawn the value, and this node must not fall back on its copy.
-            if let Some(marker) = reply.record.filter(|_| target.bucket.backing().is_none()) {
+            if target.bucket.backing().is_none()
+                && let Some(marker) = reply.record
+            {
                 self.table.adopt(target, marker);
             }
             return serde_json::from_slice(error.as_bytes()).ok().map(Err);

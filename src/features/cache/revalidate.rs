@@ -64,7 +64,9 @@ impl Cache {
                 let known = StoreId::from_slice(&owner).map(|owner| probed.watermarks.entry(owner).or_default());
                 known.into_iter().for_each(|known| *known = version.max(*known));
             }
-            probed.records.extend(reply.record.filter(|_| is_local).map(|record| (node, record)));
+            if is_local && let Some(record) = reply.record {
+                probed.records.push((node, record));
+            }
         }
         // A record without its value looks like a marker, so equal versions cannot be ranked further.
         probed.records.sort_by_key(|(_, record)| record.version);
@@ -132,7 +134,9 @@ impl Cache {
             let mut marker = CacheRecord { version: superseded_by, written, ..entry.record.to_marker() };
             marker.requests.insert(0, NO_REQUEST);
             self.table.adopt(target, marker)
-        } else if let Some((_, record)) = records.pop().filter(|_| newest > version) {
+        } else if newest > version
+            && let Some((_, record)) = records.pop()
+        {
             self.table.adopt(target, record)
         } else {
             Some(entry)

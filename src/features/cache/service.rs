@@ -161,7 +161,7 @@ impl Cache {
     async fn pass_on(self: &Arc<Self>, target: &Target, change: CacheRecord, wait: Duration) -> bool {
         let now = self.env.clock.now();
         // Applying a change from another region may have raised its version.
-        let applied = self.table.peek(target).filter(|_| target.bucket.backing().is_none());
+        let applied = if target.bucket.backing().is_some() { None } else { self.table.peek(target) };
         let change = applied.map_or(change, |entry| entry.to_wire(now));
         let others = || self.local_owners(target).filter(|owner| *owner != self.me);
         let mut delivery = self.deliver(target, &change, others(), PEER_TIMEOUT);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::entry::millis;
 use crate::kv::admin::{BucketSpec, CacheSettings};
 use crate::kv::cache::MAX_LOAD_TIME;
-use crate::kv::{Error, ErrorCode, LONGEST_TTL, Lifetime};
+use crate::kv::millis;
+use crate::kv::{Error, LONGEST_TTL, Lifetime};
 use crate::protocol::ring::Role;
 use crate::protocol::types::parse;
 
@@ -15,38 +15,42 @@ const DEFAULT_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_JITTER_PERCENT: u32 = 10;
 const MAX_JITTER_PERCENT: u32 = 50;
 
-fn invalid(detail: impl Into<String>) -> Error {
-    Error::refused(ErrorCode::BadParameter, detail)
-}
-
 pub(super) fn ttl_required() -> Error {
-    invalid("ttl cannot be never in a cache bucket; use a time")
+    Error::bad_parameter("ttl cannot be never in a cache bucket; use a time")
 }
 
 /// Returns the cache settings in `spec` with defaults filled in, or `None` for a store bucket.
 pub(crate) fn parse_settings(spec: &BucketSpec, role: Role) -> Result<Option<CacheSettings>, Error> {
     if role == Role::Store {
         return match first_cache_setting(spec) {
-            Some(name) => Err(invalid(format!("{name} applies only to cache buckets; create one with role=cache"))),
+            Some(name) => {
+                Err(Error::bad_parameter(format!("{name} applies only to cache buckets; create one with role=cache")))
+            }
             None => Ok(None),
         };
     }
     if spec.origin.is_some() && spec.backing.is_some() {
-        return Err(invalid("a cache bucket has one source; set origin or backing, not both"));
+        return Err(Error::bad_parameter("a cache bucket has one source; set origin or backing, not both"));
     }
     if spec.ttl.as_deref().is_some_and(|text| text.parse() == Ok(Lifetime::Forever)) {
         return Err(ttl_required());
     }
     if let Some((region, _)) = spec.regions.iter().find(|(_, n)| **n == 0) {
-        return Err(invalid(format!("regions: {region:?} must be at least 1, because each region has its own cache")));
+        return Err(Error::bad_parameter(format!(
+            "regions: {region:?} must be at least 1, because each region has its own cache"
+        )));
     }
     let ttl_jitter = spec.ttl_jitter.unwrap_or(DEFAULT_JITTER_PERCENT);
     if ttl_jitter > MAX_JITTER_PERCENT {
-        return Err(invalid(format!("ttl_jitter must be 0 to {MAX_JITTER_PERCENT} percent, got {ttl_jitter}")));
+        return Err(Error::bad_parameter(format!(
+            "ttl_jitter must be 0 to {MAX_JITTER_PERCENT} percent, got {ttl_jitter}"
+        )));
     }
     let origin_timeout_ms = time_ms("origin_timeout", &spec.origin_timeout, DEFAULT_LOAD_TIMEOUT)?;
     if !(1..=millis(MAX_LOAD_TIME)).contains(&origin_timeout_ms) {
-        return Err(invalid(format!("origin_timeout must be 1ms to {MAX_LOAD_TIME:?}, got {origin_timeout_ms}ms")));
+        return Err(Error::bad_parameter(format!(
+            "origin_timeout must be 1ms to {MAX_LOAD_TIME:?}, got {origin_timeout_ms}ms"
+        )));
     }
     Ok(Some(CacheSettings {
         origin: spec.origin.clone(),
@@ -75,7 +79,7 @@ fn first_cache_setting(spec: &BucketSpec) -> Option<&'static str> {
 fn time_ms(name: &str, text: &Option<String>, default: Duration) -> Result<u64, Error> {
     match text.as_deref().map_or(Ok(default), parse::duration_or_seconds) {
         Ok(time) if time <= LONGEST_TTL => Ok(millis(time)),
-        Ok(_) => Err(invalid(format!("{name} must be at most {}", Lifetime::For(LONGEST_TTL)))),
-        Err(error) => Err(invalid(format!("{name} {error}"))),
+        Ok(_) => Err(Error::bad_parameter(format!("{name} must be at most {}", Lifetime::For(LONGEST_TTL)))),
+        Err(error) => Err(Error::bad_parameter(format!("{name} {error}"))),
     }
 }

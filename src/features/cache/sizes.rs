@@ -31,8 +31,13 @@ impl Cache {
             if (index + 1) % ENTRIES_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
-            let value = entry.record.value.as_ref().filter(|_| entry.is_fresh(now));
-            let Some(((bucket, size), value)) = sizes.get_mut(&key.0).zip(value) else { continue };
+            if !entry.is_fresh(now) {
+                continue;
+            }
+
+            let Some(((bucket, size), value)) = sizes.get_mut(&key.0).zip(entry.record.value.as_ref()) else {
+                continue;
+            };
             let first_owner = bucket.owners(&bucket.region, entry.partition).find(|owner| !unreachable.contains(owner));
             let is_first_owner = first_owner == Some(self.me);
             for size in

@@ -176,7 +176,9 @@ impl Cache {
     }
 
     pub(super) fn report_change(&self, target: &Target) {
-        if let Some(host) = self.host.get().filter(|_| !self.env.buggify.breaks(bugs::WATCH_SKIPS_CACHE_CHANGES)) {
+        if let Some(host) = self.host.get()
+            && !self.env.buggify.breaks(bugs::WATCH_SKIPS_CACHE_CHANGES)
+        {
             host.report_change(&target.bucket.name, &target.key);
         }
     }
@@ -274,7 +276,10 @@ impl Cache {
         let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect_map();
         let departing = RefCell::new(Vec::new());
         self.table.memory.retain(|key, entry| {
-            let Some(bucket) = live.get(&key.0).filter(|_| entry.is_worth_keeping(now)) else { return false };
+            let Some(bucket) = live.get(&key.0) else { return false };
+            if !entry.is_worth_keeping(now) {
+                return false;
+            }
             if bucket.is_owner(entry.partition) {
                 return true;
             }

@@ -86,8 +86,7 @@ impl Cache {
         let is_awaited = |member: StoreId| {
             !self.contacts.is_informed(member, bucket.layout().version()) && !self.contacts.is_unreachable(member)
         };
-        while clock.now() < until && self.other_members().into_iter().any(is_awaited) {
-            clock.sleep(NEW_CACHE_POLL_INTERVAL).await;
-        }
+        let do_all_know = || clock.now() >= until || !self.other_members().into_iter().any(is_awaited);
+        self.env.no_deadline().wait_until(NEW_CACHE_POLL_INTERVAL, do_all_know).await;
     }
 }

@@ -215,9 +215,9 @@ impl Table {
         if let Some(grant) = running {
             return Ok(Step::Wait(grant.load.result.subscribe(), grant.expires.min(grant.exclusive_until)));
         }
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
-            Error::refused(ErrorCode::Overloaded, format!("this node is already loading {MAX_LOADS} keys; retry later"))
-        })?;
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .map_err(|_| Error::overloaded(format!("this node is already loading {MAX_LOADS} keys; retry later")))?;
         let load = Arc::new(Load { id, result: watch::Sender::new(None), _permit: permit });
         // A node does not renew its own loads, which have a time limit.
         let is_own = target.bucket.source != Source::Callers;
@@ -297,7 +297,9 @@ impl Table {
     pub(super) fn apply(&self, target: &Target, mut change: CacheRecord, from: ChangeFrom, now: Mono) -> bool {
         let mut stripe = self.lock(target);
         let validated = change.version;
-        if let Some(entry) = self.peek(target).filter(|_| from == ChangeFrom::OtherRegion) {
+        if from == ChangeFrom::OtherRegion
+            && let Some(entry) = self.peek(target)
+        {
             let current = &entry.record;
             if current.version < validated.saturating_add(REGION_CLOCK_MARGIN) {
                 change.version = change.version.max(current.version);

@@ -16,9 +16,9 @@ use crate::datatypes::btree::{Head, Root, TreeId};
 use crate::datatypes::redis::paged;
 use crate::datatypes::transactions::View;
 use crate::features::transactions::TransactionHost;
+use crate::kv::Error;
 use crate::kv::admin::backups::{PagesDocument, PagesOutcome};
 use crate::kv::wire::from_base64;
-use crate::kv::{Error, ErrorCode};
 use crate::protocol::causality::{RESERVED_META, ROOT_META};
 use crate::protocol::types::entry::{Entry, WireEntry};
 use crate::protocol::types::{Bucket, Key, ObjectId};
@@ -69,7 +69,7 @@ impl Collections {
     ) -> Result<PagesOutcome, Error> {
         let invalid = "the key, tree or pages are malformed, or the collection was stored by a newer release";
         let Portion { key, tree, pages, last } =
-            Portion::decode(document).ok_or_else(|| Error::refused(ErrorCode::BadParameter, invalid))?;
+            Portion::decode(document).ok_or_else(|| Error::bad_parameter(invalid))?;
         let id = ObjectId::new(bucket.clone(), key);
         let head = tree.head(bucket);
         let body = |view: &mut View| {

@@ -23,9 +23,10 @@ use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::ListPlan;
 use crate::dynamo::replica::{Change, CommitObserver, Replica};
 use crate::features::transactions::TransactionHost;
-use crate::kv::{Error, LIST_BYTES};
+use crate::features::transactions::scan_plan;
+use crate::kv::Error;
+use crate::platform::env::Pages;
 use crate::platform::env::{BoxFuture, Bug};
-use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Mono, ObjectId, Wall};
 
 /// Length of one member's turn.
@@ -116,22 +117,17 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
 impl Collections {
     /// Returns the time at which the bucket needs another sweep, even if it does not change.
     async fn sweep(&self, bucket: &Bucket) -> Result<Wall, Error> {
+        let fetch = |after| async move {
+            let plan = scan_plan(bucket.hidden(), after, FLUSH_TIMEOUT, self.env.clock.wall());
+            self.proposer
+                .coordinator()
+                .list(&ListPlan { prefix: TreeId::HEAD_PREFIX.into(), values: true, ..plan })
+                .await
+        };
+        let mut pages = Pages::new(Bytes::new(), fetch, |page| page.upto.clone());
+
         let mut due = NEVER;
-        let mut after = Some(Bytes::new());
-        while let Some(from) = after {
-            let plan = ListPlan {
-                bucket: bucket.hidden(),
-                prefix: TreeId::HEAD_PREFIX.into(),
-                after: from,
-                keys: 1000,
-                bytes: LIST_BYTES,
-                values: true,
-                r: Level::Quorum,
-                timeout: FLUSH_TIMEOUT,
-                trace: None,
-                now: self.env.clock.wall(),
-            };
-            let page = self.proposer.coordinator().list(&plan).await?;
+        while let Some(page) = pages.next().await? {
             if !page.gaps.is_empty() {
                 due = NEXT_TURN;
             }
@@ -142,7 +138,6 @@ impl Collections {
                     NEXT_TURN
                 }));
             }
-            after = page.upto;
         }
         Ok(due)
     }

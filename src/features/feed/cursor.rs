@@ -100,13 +100,13 @@ impl Cursor {
     }
 
     pub(super) fn parse(cursor: &ChangeCursor, bucket: &Bucket, prefix: &[u8]) -> Result<Self, Error> {
-        let refused = |detail: &str| Error::refused(ErrorCode::BadParameter, detail);
-        let damaged = || refused("invalid cursor; send `now`, or the cursor from the previous page unchanged");
+        let damaged =
+            || Error::bad_parameter("invalid cursor; send `now`, or the cursor from the previous page unchanged");
         let bytes = URL_SAFE_NO_PAD.decode(cursor.as_str()).map_err(|_| damaged())?;
         let Some((&VERSION, rest)) = bytes.split_first() else { return Err(damaged()) };
         let (sum, content) = rest.split_first_chunk().ok_or_else(damaged)?;
         if *sum != checksum(bucket, prefix, content) {
-            return Err(refused(
+            return Err(Error::bad_parameter(
                 "this cursor is damaged, or is for another bucket or prefix; use the same ones as for the previous page",
             ));
         }

@@ -58,7 +58,7 @@ impl From<Error> for Failure {
 impl From<CursorExpiry> for Failure {
     fn from(cause: CursorExpiry) -> Self {
         let detail = format!("the cursor has expired: {cause}; discard the copy and start again without a cursor");
-        Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::CursorExpired).into()
+        Error::bad_parameter(detail).with_reason(ErrorReason::CursorExpired).into()
     }
 }
 

@@ -26,7 +26,7 @@ impl<'a> RequestSlot<'a> {
         let before = requests.inc();
         let slot = Self(requests);
         let detail = || format!("this node is at its limit of {MAX_REQUESTS} change feed requests; retry later");
-        if before < MAX_REQUESTS { Ok(slot) } else { Err(Error::refused(ErrorCode::Overloaded, detail())) }
+        if before < MAX_REQUESTS { Ok(slot) } else { Err(Error::overloaded(detail())) }
     }
 }
 
@@ -79,7 +79,7 @@ impl Feeds {
             if options.complete && !cursor.can_complete {
                 let detail =
                     "this cursor is from a page without `complete`; start again, and send it with every request";
-                return Err(Error::refused(ErrorCode::BadParameter, detail));
+                return Err(Error::bad_parameter(detail));
             }
             cursor.can_complete = options.complete;
         }
@@ -105,7 +105,8 @@ impl Feeds {
                     cursor.skip(before.store, before.position, after.position);
                 }
             } else if !changes.is_empty() || wait.is_zero() {
-                let coverage = self.layout_manager.newest().filter(|_| options.complete).map(|layout| Coverage {
+                let layout = if options.complete { self.layout_manager.newest() } else { None };
+                let coverage = layout.map(|layout| Coverage {
                     complete: is_complete,
                     cluster: layout.cluster().to_string(),
                     time_ms: self.peers.clock().now().estimate().0,
@@ -141,7 +142,7 @@ impl FeedRequest<'_> {
         let Self { feeds, host, bucket, options, .. } = *self;
         let permit = feeds.env.timeout(options.timeout / 2, feeds.pages.acquire()).await;
         let busy = || format!("this node is building {MAX_PAGES} other change feed pages; retry later");
-        let _permit = permit.map_err(|_| Error::refused(ErrorCode::Overloaded, busy()))?;
+        let _permit = permit.map_err(|_| Error::overloaded(busy()))?;
         host.check_serving()?;
         let snapshot = feeds.layout_manager.snapshot().ok_or(Failure::LayoutMismatch)?;
         self.cursor.iter().try_for_each(|cursor| self.check_feed(cursor))?;

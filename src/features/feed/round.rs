@@ -205,7 +205,11 @@ impl<'a> Round<'a> {
         while keys.len() < limit
             && let Some(Reverse((_, source, index, key))) = next.pop()
         {
-            keys.extend(Key::new(key.clone()).ok().filter(|_| seen.insert(key)));
+            if let Ok(valid) = Key::new(key.clone())
+                && seen.insert(key)
+            {
+                keys.push(valid);
+            }
             match entry(source, index + 1) {
                 Some(following) => next.push(following),
                 None if self.sources[source].has_more() && !keys.is_empty() => break,

@@ -88,7 +88,11 @@ impl Waiters {
     pub(super) fn on_growth(&mut self, store: StoreId, growth: Option<LogGrowth>) -> bool {
         let Some(mut poll) = self.polls.remove(&store) else { return false };
         self.waiting.values_mut().for_each(|waiter| waiter.pass(store, poll.offset, growth.as_ref()));
-        let Some(growth) = growth.filter(|_| !self.waiting.is_empty()) else { return false };
+        let Some(growth) = growth else { return false };
+        if self.waiting.is_empty() {
+            return false;
+        }
+
         let from = std::mem::replace(&mut poll.offset, growth.end.offset);
         while poll.recent.pop_front_if(|(start, _)| *start + RECENT_BYTES < poll.offset).is_some() {}
         poll.recent.push_back((from, growth));

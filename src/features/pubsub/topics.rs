@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::datatypes::redis::{glob_matches, search_cost};
+use crate::kv::Error;
 use crate::kv::notifications::{Published, Subscriber, Topic, TopicKind};
-use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Mono;
 
 /// Maximum memory of the subscriptions.
@@ -66,7 +66,7 @@ impl Topics {
         if self.bytes >= MAX_BYTES || (is_new_pattern && self.pattern_bytes >= MAX_PATTERN_BYTES) {
             let limits =
                 format!("{} MiB of subscriptions or {} KiB of patterns", MAX_BYTES >> 20, MAX_PATTERN_BYTES >> 10);
-            return Err(Error::refused(ErrorCode::Overloaded, format!("this node already has {limits}")));
+            return Err(Error::overloaded(format!("this node already has {limits}")));
         }
         if is_new_pattern {
             let cost = self.search_cost + search_cost(name);
@@ -75,7 +75,7 @@ impl Topics {
                     "this node's patterns can have at most {MAX_SEARCH_COST} bytes in parts that lie between two stars \
                      and use ?, [] or a backslash"
                 );
-                return Err(Error::refused(ErrorCode::Overloaded, detail));
+                return Err(Error::overloaded(detail));
             }
             self.search_cost = cost;
             self.pattern_bytes += name.len();

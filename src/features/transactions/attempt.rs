@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 
 use super::TransactionHost;
-use super::deadline::{Timing, time_for};
 use super::loads::{KeyLoader, state_of};
 use super::memory::{MemoryShare, NoMemory};
 use super::registers::{Registers, concurrently, is_transient};
 use super::slots::Slot;
+use super::time_budget::{Timing, time_for};
 use crate::datatypes::atomic::{Action, Applied, Change, Step, Version};
 use crate::datatypes::transactions::{CommitRecord, Isolation, Need, TooLarge, View, Writes};
 use crate::features::atomic::PageLoader;
@@ -112,7 +112,7 @@ impl<'a> Attempt<'a> {
             if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
                 && let Some(gate) = registers.transactor.hot_keys.gate(keys, env.clock.now())
             {
-                host.allow_locks(&registers.bucket, registers.deadline.at()).await.map_err(not_applied)?;
+                host.allow_locks(&registers.bucket, registers.budget.at()).await.map_err(not_applied)?;
                 self.wait_at(gate).await?;
                 // The earlier holders have probably changed what is loaded.
                 view = self.new_view(&loader).await;
@@ -125,12 +125,12 @@ impl<'a> Attempt<'a> {
                     output = keys_loader.run(&mut view, body).await?;
                     let run_time = env.clock.now().since(began);
                     self.expected_time = time_for(view.key_count()) + run_time * RUN_PATIENCE_FACTOR;
-                    registers.deadline.allow_for(view.key_count());
+                    registers.budget.allow_for(view.key_count());
                 }
                 Need::Load(keys) => keys_loader.load(&mut view, &keys).await?,
                 Need::Lock(keys) => {
                     if !std::mem::replace(&mut has_locked, true) {
-                        host.allow_locks(&registers.bucket, registers.deadline.at()).await.map_err(not_applied)?;
+                        host.allow_locks(&registers.bucket, registers.budget.at()).await.map_err(not_applied)?;
                     }
                     self.lock(&mut view, keys).await?;
                 }
@@ -160,8 +160,8 @@ impl<'a> Attempt<'a> {
 
     /// The view's time sets the expiry of values and receipts. If it is unknown, a first run checks that no value gets one.
     async fn new_view(&self, loader: &PageLoader<'_>) -> View {
-        let Registers { transactor, deadline, .. } = self.registers;
-        let time = transactor.peers.clock().settled(deadline.at().since(transactor.env.clock.now())).await;
+        let Registers { transactor, budget, .. } = self.registers;
+        let time = transactor.peers.clock().settled(budget.at().since(transactor.env.clock.now())).await;
         let isolation = self.registers.isolation();
         let is_cache = isolation == Isolation::Lock;
         View::new(if is_cache { time.estimate() } else { time.earliest() }, isolation).with_pages(loader.pages.clone())
@@ -169,7 +169,7 @@ impl<'a> Attempt<'a> {
 
     async fn load_pages(&self, view: &mut View, loader: &mut PageLoader<'_>) -> Result<(), Ended> {
         let registers = self.registers;
-        let outdated = loader.load(&registers.bucket, registers.deadline.at()).await?;
+        let outdated = loader.load(&registers.bucket, registers.budget.at()).await?;
         view.loaded_pages();
         if outdated.is_empty() || view.lock_roots() {
             return Ok(());
@@ -270,7 +270,11 @@ impl<'a> Attempt<'a> {
 /// Releases the locks of an attempt that has failed or was cancelled.
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        let Some((_, attempt)) = self.slot.take().filter(|_| !self.to_unlock.is_empty()) else { return };
+        let Some((_, attempt)) = self.slot.take() else { return };
+        if self.to_unlock.is_empty() {
+            return;
+        }
+
         let keys = std::mem::take(&mut self.to_unlock).into_iter().map(|id| (id, Change::Keep)).collect();
         let transactor = &self.registers.transactor;
         let registers =

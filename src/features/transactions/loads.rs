@@ -11,8 +11,8 @@ use super::memory::MemoryShare;
 use super::registers::{Registers, STEPS_IN_FLIGHT, concurrently};
 use crate::datatypes::atomic::{Applied, Step};
 use crate::datatypes::transactions::{Fetch, KeyState, TooLarge, View};
+use crate::kv::Error;
 use crate::kv::atomic::{Body, Output};
-use crate::kv::{Error, ErrorCode};
 use crate::platform::env::compute::{compute, has_threads};
 use crate::protocol::types::ObjectId;
 
@@ -60,7 +60,7 @@ impl<'a> KeyLoader<'a> {
             return Ok(permit);
         }
         let permit = self.registers.transactor.env.timeout(self.registers.time_left(), limit.acquire()).await;
-        let busy = || Error::refused(ErrorCode::Overloaded, "this node is running too many large transactions");
+        let busy = || Error::overloaded("this node is running too many large transactions");
         permit.ok().and_then(Result::ok).ok_or_else(busy)
     }
 
@@ -114,7 +114,7 @@ fn fetch_from(registers: Registers, memory: Arc<MemoryShare>, loaded_bytes: usiz
     let loaded_bytes = AtomicUsize::new(loaded_bytes);
     let fetched = AtomicUsize::new(0);
     Box::new(move |id| {
-        registers.deadline.allow_for(fetched.fetch_add(1, Ordering::Relaxed));
+        registers.budget.allow_for(fetched.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = mpsc::sync_channel(1);
         let own = registers.clone();
         let id = id.clone();

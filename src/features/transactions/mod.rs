@@ -8,26 +8,28 @@
 //! `datatypes::transactions` makes the decisions, and `kv::transaction` is the API.
 
 mod attempt;
-mod deadline;
 mod gates;
+mod listing;
 mod loads;
 mod memory;
 mod recovery;
 mod registers;
 mod settle;
 mod slots;
+mod time_budget;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::attempt::{Attempt, Ended};
-pub(crate) use self::deadline::Timing;
 use self::gates::HotKeys;
+pub(crate) use self::listing::scan_plan;
 use self::loads::LoadLimits;
 use self::memory::LoadMemory;
 pub(crate) use self::registers::Registers;
 use self::settle::Outcomes;
 use self::slots::Pools;
+pub(crate) use self::time_budget::Timing;
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
@@ -121,8 +123,7 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
             }
             Err(Ended::NoMemory) => match env.timeout(registers.time_left(), memory.wait_for_exemption()).await {
                 Ok(()) => continue,
-                Err(_) => Error::refused(
-                    ErrorCode::Overloaded,
+                Err(_) => Error::overloaded(
                     "the node has reached its memory limit for large transactions (node.limits.responses); retry later",
                 ),
             },

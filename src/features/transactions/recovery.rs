@@ -9,15 +9,16 @@ use futures_util::StreamExt;
 use tracing::debug;
 
 use super::Transactor;
-use super::deadline::Timing;
+use super::listing::scan_plan;
 use super::registers::{Registers, STEPS_IN_FLIGHT, concurrently};
 use super::slots::{Slot, SlotState};
+use super::time_budget::Timing;
 use crate::datatypes::atomic::Step;
 use crate::dynamo::coordinator::ListPlan;
 use crate::dynamo::replica::snapshot::{RunningTransactions, SlotAccess, SlotVersions};
-use crate::kv::{Error, ErrorCode, LIST_BYTES};
+use crate::kv::{Error, ErrorCode};
+use crate::platform::env::Pages;
 use crate::platform::env::{BoxFuture, Bug};
-use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::{Bucket, Mono, ObjectId, StoreId};
@@ -135,27 +136,18 @@ impl Recovery {
 
     /// Lists a bucket's slots, and returns whether that list is complete.
     async fn list_slots(&self, bucket: &Bucket) -> Result<(Vec<SlotId>, bool), Error> {
+        let fetch = |after| async move {
+            let plan = scan_plan(bucket.hidden(), after, TIMEOUT, self.0.env.clock.wall());
+            self.0.proposer.coordinator().list(&ListPlan { prefix: SlotId::PREFIX.into(), ..plan }).await
+        };
+        let mut pages = Pages::new(Bytes::new(), fetch, |page| page.upto.clone());
+
         let mut slots = Vec::new();
-        let mut after = Some(Bytes::new());
-        while let Some(from) = after {
-            let plan = ListPlan {
-                bucket: bucket.hidden(),
-                prefix: SlotId::PREFIX.into(),
-                after: from,
-                keys: 1000,
-                bytes: LIST_BYTES,
-                values: false,
-                r: Level::Quorum,
-                timeout: TIMEOUT,
-                trace: None,
-                now: self.0.env.clock.wall(),
-            };
-            let page = self.0.proposer.coordinator().list(&plan).await?;
+        while let Some(page) = pages.next().await? {
             slots.extend(page.keys.iter().filter_map(|(key, _)| SlotId::from_key(key)));
             if !page.gaps.is_empty() {
                 return Ok((slots, false));
             }
-            after = page.upto;
         }
         Ok((slots, true))
     }

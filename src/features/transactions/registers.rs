@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 
-use super::deadline::{Deadline, Timing};
+use super::time_budget::{TimeBudget, Timing};
 use super::{BACKOFF, Transactor};
 use crate::datatypes::atomic::{Action, Applied, Change, Operation, Step};
 use crate::datatypes::btree::TreeId;
@@ -26,7 +26,7 @@ pub(crate) struct Registers {
     /// A linearizable bucket, or a cache without a source.
     pub(super) bucket: Bucket,
     is_cache: bool,
-    pub(super) deadline: Deadline,
+    pub(super) budget: TimeBudget,
     /// Number of replicas that must flush each step.
     durable: u32,
     trace: Option<TraceId>,
@@ -40,7 +40,7 @@ impl Registers {
             transactor: Arc::clone(transactor),
             bucket,
             is_cache,
-            deadline: Deadline::new(now, timeout),
+            budget: TimeBudget::new(now, timeout),
             durable: 0,
             trace: None,
         }
@@ -51,13 +51,13 @@ impl Registers {
     }
 
     pub(crate) const fn with_timing(mut self, timing: Timing) -> Self {
-        self.deadline.timing = timing;
+        self.budget.timing = timing;
         self
     }
 
     /// Returns the registers for a commit that starts now.
     pub(super) fn for_commit(&self) -> Self {
-        Self { deadline: self.deadline.of_commit(self.transactor.env.clock.now()), ..self.clone() }
+        Self { budget: self.budget.of_commit(self.transactor.env.clock.now()), ..self.clone() }
     }
 
     pub(super) const fn isolation(&self) -> Isolation {
@@ -65,22 +65,17 @@ impl Registers {
     }
 
     pub(super) fn time_left(&self) -> Duration {
-        self.deadline.at().since(self.transactor.env.clock.now())
+        self.budget.at().since(self.transactor.env.clock.now())
     }
 
     pub(super) fn step_timeout(&self) -> Duration {
-        self.deadline.step_timeout(self.transactor.env.clock.now())
+        self.budget.step_timeout(self.transactor.env.clock.now())
     }
 
     /// Waits before a retry, and returns `false` instead if there is no time for one.
     pub(super) async fn pause(&self, retries: u32) -> bool {
         let env = &self.transactor.env;
-        let delay = BACKOFF.delay(retries, env.entropy.u64());
-        let has_time = self.time_left() > delay;
-        if has_time {
-            env.clock.sleep(delay).await;
-        }
-        has_time
+        env.deadline(self.budget.at()).pause(env.backoff(BACKOFF, retries)).await
     }
 
     /// A cache's owners keep slots apart from the entries, so it needs no hidden bucket.
@@ -92,7 +87,8 @@ impl Registers {
     pub(super) async fn send(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
         let Transactor { env, proposer, cache, .. } = &*self.transactor;
         let timed = plan.operation.step().map(|step| request::Step::start(step.name(), env.clock.now()));
-        let result = match cache.bucket(&id.bucket).filter(|_| self.is_cache) {
+        let bucket = if self.is_cache { cache.bucket(&id.bucket) } else { None };
+        let result = match bucket {
             None => proposer.apply(id, plan).await,
             Some(bucket) => {
                 let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, plan.level, plan.timeout);
@@ -121,7 +117,7 @@ impl Registers {
     /// Repeats a step until it succeeds or the time is up.
     pub(super) async fn insist(&self, id: &ObjectId, step: Step) -> Result<Applied, Error> {
         let may_pass = |error: &Error| {
-            is_transient(error) || (self.deadline.is_persistent() && error.code == ErrorCode::QuorumUnavailable)
+            is_transient(error) || (self.budget.is_persistent() && error.code == ErrorCode::QuorumUnavailable)
         };
         let mut retries = 0;
         loop {
@@ -134,7 +130,7 @@ impl Registers {
 
     /// Releases an attempt's locks. Receipts and gates come last, so the next attempt to get one finds the writes in place.
     pub(super) async fn release(&self, attempt: AttemptId, keys: Vec<(ObjectId, Change)>) -> Result<(), Error> {
-        self.deadline.allow_for(keys.len());
+        self.budget.allow_for(keys.len());
         let is_receipt = |id: &ObjectId| id.bucket != self.bucket && !TreeId::is_part(&id.key);
         let (receipts, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(id, _)| is_receipt(id));
         for group in [keys, receipts] {

@@ -69,7 +69,10 @@ impl Registers {
         let mut first_met = None;
         let error = loop {
             let Some(&lock) = result.applied.blocker() else { return Ok(result) };
-            uncertain = uncertain.or(result.uncertain.take().filter(|_| !plan.operation.is_read()));
+            let own_doubt = result.uncertain.take();
+            if !plan.operation.is_read() {
+                uncertain = uncertain.or(own_doubt);
+            }
             plan.operation.first_attempt = plan.operation.first_attempt.or(result.first_attempt);
             first_met.take_if(|(attempt, _)| *attempt != lock.attempt);
             let (_, since) = *first_met.get_or_insert((lock.attempt, sent));

@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::registers::Registers;
 use crate::datatypes::atomic::{Change, Step, Version};
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::platform::env::Bug;
 use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::sync::Mutex;
@@ -94,21 +94,21 @@ impl Slot {
         let transactor = &registers.transactor;
         let env = &transactor.env;
         let pool = transactor.pools.of(&registers.bucket);
-        let busy = |detail| Error::refused(ErrorCode::Overloaded, detail);
         let mut slot = loop {
             let permit = env.timeout(registers.time_left(), Arc::clone(&pool.permits).acquire_owned()).await;
             let slot = permit.ok().and_then(|permit| Self::take(registers, &pool, permit.ok()?, |_| true));
-            let slot = slot.ok_or_else(|| busy("this node is running too many transactions; retry"))?;
+            let slot = slot.ok_or_else(|| Error::overloaded("this node is running too many transactions; retry"))?;
+
             // A snapshot that opens after this check waits for the slot.
             if !transactor.replica.must_transaction_wait() || env.buggify.injects(Bug::CommitDuringSnapshot) {
                 break slot;
             }
             drop(slot);
-            if registers.time_left() <= SNAPSHOT_POLL {
-                return Err(busy("transactions are paused while a snapshot begins; retry"));
+            if !env.deadline(registers.budget.at()).pause(SNAPSHOT_POLL).await {
+                return Err(Error::overloaded("transactions are paused while a snapshot begins; retry"));
             }
-            env.clock.sleep(SNAPSHOT_POLL).await;
         };
+
         slot.state.used_at = Some(env.clock.now());
         let version = match slot.state.free_at {
             Some(version) => version,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::follower::{PEER_TIMEOUT, PEER_WAIT};
 use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
-use crate::kv::{Error, ErrorCode, Invalidations};
+use crate::kv::{Error, Invalidations};
 use crate::protocol::types::{Bucket, Key, StoreId};
 
 /// Longest wait for a new subscription to reach all members. One that responds later causes a reset.
@@ -50,7 +50,11 @@ impl Watches {
 
     /// Polls another node's merged log. The wait is short, so that a failure of that node is noticed soon.
     async fn forward(&self, home: StoreId, bucket: &Bucket, after: LogPosition, wait: Duration) -> Option<ChangedKeys> {
-        let _permit = self.forwarded.try_acquire().ok().filter(|_| self.peers.up().is_up(home))?;
+        if !self.peers.up().is_up(home) {
+            return None;
+        }
+
+        let _permit = self.forwarded.try_acquire().ok()?;
         let wait_ms = wait.min(PEER_WAIT).as_millis() as u64;
         let request =
             PollKeys { bucket: bucket.to_string(), after: Some(after), wait_ms, merged: true, ..PollKeys::default() };
@@ -75,5 +79,5 @@ fn parse_cursor(text: &str) -> Option<(StoreId, LogPosition)> {
 
 fn invalid_cursor() -> Error {
     let detail = "invalid cursor; send the `cursor` of the last invalidations response, or omit it";
-    Error::refused(ErrorCode::BadParameter, detail)
+    Error::bad_parameter(detail)
 }

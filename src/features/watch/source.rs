@@ -129,12 +129,10 @@ impl Watches {
     }
 
     fn view(&self, bucket: &Bucket) -> View {
+        let breaks = |bug| self.env.buggify.breaks(bug);
         View {
-            layouts: self.layouts.snapshot().filter(|_| !self.env.buggify.breaks(bugs::WATCH_IGNORES_LAYOUT)),
-            cache: self
-                .cache
-                .validity_of(bucket)
-                .filter(|_| !self.env.buggify.breaks(bugs::WATCH_IGNORES_SUSPECT_CACHE)),
+            layouts: if breaks(bugs::WATCH_IGNORES_LAYOUT) { None } else { self.layouts.snapshot() },
+            cache: if breaks(bugs::WATCH_IGNORES_SUSPECT_CACHE) { None } else { self.cache.validity_of(bucket) },
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Caller, Peers};
 use crate::dynamo::replica::Replica;
 use crate::features::cache::Cache;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::{Bucket, StoreId};
@@ -99,10 +99,7 @@ impl Watches {
 
     fn refuse(&self, limit: usize, what: &str) -> Error {
         self.metrics.watch.rejected.inc();
-        Error::refused(
-            ErrorCode::Overloaded,
-            format!("this node already has {limit} {what}; retry, or use another node"),
-        )
+        Error::overloaded(format!("this node already has {limit} {what}; retry, or use another node"))
     }
 
     /// Wakes every waiting request, so that it notices that the node is draining.

@@ -38,9 +38,10 @@ impl Watches {
     ) -> Result<Option<ReadAnswer>, Error> {
         let clock = &self.env.clock;
         let breaks = |bug| self.env.buggify.breaks(bug);
-        let deadline = clock.now() + wait;
+        let deadline = self.env.deadline_in(wait);
         let _admitted = self.admit()?;
         let mut listener = self.waiters_of(&id.bucket)?.listen(&id.key);
+
         let mut pause = Duration::ZERO;
         let mut failures = 0;
         loop {
@@ -49,6 +50,7 @@ impl Watches {
             if breaks(bugs::WAIT_IGNORES_CHANGE_DURING_READ) {
                 listener.clear();
             }
+
             let read_again_in = match result {
                 Ok(answer) if until.is_met_by(&answer) => return Ok(Some(answer)),
                 Ok(answer) => {
@@ -57,7 +59,7 @@ impl Watches {
                     let polls = options.sloppy
                         || self.cache.has_origin(&id.bucket)
                         || (listener.has_silent_member() && !breaks(bugs::WAIT_TRUSTS_SILENT_MEMBER));
-                    let expiry = time_to_expiry(&answer, wall()).filter(|_| !breaks(bugs::WAIT_IGNORES_EXPIRY));
+                    let expiry = if breaks(bugs::WAIT_IGNORES_EXPIRY) { None } else { time_to_expiry(&answer, wall()) };
                     expiry.into_iter().chain(polls.then_some(POLL_INTERVAL)).min().unwrap_or(Duration::MAX)
                 }
                 Err(error) if pause.is_zero() || failures == MAX_RETRIES || !is_worth_retrying(&error) => {
@@ -68,6 +70,7 @@ impl Watches {
                     RETRY_DELAY
                 }
             };
+
             pause = (pause + PAUSE_STEP).min(MAX_PAUSE);
             let woken = async {
                 let paused = clock.sleep(pause);
@@ -75,7 +78,7 @@ impl Watches {
                 let _ = self.env.timeout(read_again_in, listener.changed()).await;
                 paused.await;
             };
-            if self.env.timeout(deadline.since(clock.now()), woken).await.is_err() {
+            if self.env.timeout(deadline.left(), woken).await.is_err() {
                 return Ok(None);
             }
         }

@@ -175,7 +175,9 @@ impl AwaitedKeys {
         let member = link.member;
         let end_early = async {
             // A poll without a position is answered at once.
-            if let Some(filter) = request.filter.as_ref().filter(|_| request.after.is_some()) {
+            if request.after.is_some()
+                && let Some(filter) = &request.filter
+            {
                 is_outgrown.await;
                 let message = EndPoll { bucket: request.bucket.clone(), poll: filter.poll };
                 if peers.may_support::<EndPoll>(member) {

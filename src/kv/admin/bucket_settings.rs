@@ -17,6 +17,7 @@ use super::BucketSpec;
 use super::GuardRails;
 use super::cache_settings::CacheSettings;
 use super::guard_rails::GossipedGuardRails;
+use crate::kv::millis;
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
@@ -103,7 +104,7 @@ impl BucketValues {
             max_value: self.max_value,
             max_siblings: self.max_siblings,
             max_object: self.max_object,
-            ttl: self.ttl.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            ttl: self.ttl.map(millis),
             sloppy: self.sloppy,
         };
         encoded.encode_to_vec().into()

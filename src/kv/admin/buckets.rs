@@ -81,7 +81,7 @@ impl BucketRules {
         for (name, level, set) in [("r", self.r, own.r.is_some()), ("w", self.w, own.w.is_some())] {
             if level.number().is_some_and(|count| count > replicas) {
                 let suffix = source_suffix(set);
-                return Err(bad_parameter(format!(
+                return Err(Error::bad_parameter(format!(
                     "{name} must be 1 to n ({replicas}), quorum or all, got {level}{suffix}"
                 )));
             }
@@ -89,21 +89,21 @@ impl BucketRules {
         let value = self.max_value;
         let object = self.max_object;
         if !(1..=LARGEST_OBJECT).contains(&value) {
-            return Err(bad_parameter(format!("max_value must be 1 to {LARGEST_OBJECT} bytes, got {value}")));
+            return Err(Error::bad_parameter(format!("max_value must be 1 to {LARGEST_OBJECT} bytes, got {value}")));
         }
         if object > LARGEST_OBJECT {
-            return Err(bad_parameter(format!(
+            return Err(Error::bad_parameter(format!(
                 "max_object must be at most {LARGEST_OBJECT} bytes to fit in a peer message, got {object}"
             )));
         }
         if object < value {
             let suffix = source_suffix(own.max_object.is_some());
-            return Err(bad_parameter(format!(
+            return Err(Error::bad_parameter(format!(
                 "max_object must be at least max_value ({value} bytes), got {object}{suffix}"
             )));
         }
         if self.max_siblings == 0 {
-            return Err(bad_parameter("max_siblings must be at least 1, got 0"));
+            return Err(Error::bad_parameter("max_siblings must be at least 1, got 0"));
         }
         Ok(())
     }
@@ -369,12 +369,8 @@ impl std::fmt::Display for LevelValue {
     }
 }
 
-fn bad_parameter(detail: impl Into<String>) -> Error {
-    Error::refused(ErrorCode::BadParameter, detail)
-}
-
 fn one_of<T: Copy>(name: &str, text: &str, words: &[(&str, T)]) -> Result<T, Error> {
-    parse::one_of(text, words).map_err(|error| bad_parameter(format!("{name} {error}")))
+    parse::one_of(text, words).map_err(|error| Error::bad_parameter(format!("{name} {error}")))
 }
 
 impl BucketSpec {
@@ -382,14 +378,15 @@ impl BucketSpec {
     /// `default`.
     pub fn layout_settings(&self, now: &BucketSettings, default: &BucketSettings) -> Result<BucketLayoutSpec, Error> {
         let replicas = |name: &str, n: u32| {
-            u8::try_from(n).map_err(|_| bad_parameter(format!("{name} is too large for a replica count, got {n}")))
+            u8::try_from(n)
+                .map_err(|_| Error::bad_parameter(format!("{name} is too large for a replica count, got {n}")))
         };
         let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         let n_in_region = self.regions.iter().map(|(region, n)| Ok((region.clone(), replicas("a region's n", *n)?)));
         let only_listed = self.only_listed_regions.unwrap_or(now.has_only_listed_regions());
         let n = match self.n {
             _ if only_listed && self.regions.is_empty() => {
-                return Err(bad_parameter(
+                return Err(Error::bad_parameter(
                     "a bucket with only_listed_regions=true needs `regions`, such as regions.eu=3",
                 ));
             }
@@ -397,7 +394,7 @@ impl BucketSpec {
             None => default.n,
             Some(0) if now.has_only_listed_regions() => default.n,
             Some(0) if !self.regions.is_empty() => {
-                return Err(bad_parameter(
+                return Err(Error::bad_parameter(
                     "n must be at least 1; to exclude the other regions, set only_listed_regions=true",
                 ));
             }
@@ -420,14 +417,16 @@ impl BucketSpec {
     pub(crate) fn kind(&self, now: &BucketSettings) -> Result<BucketKind, Error> {
         let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         match (role, self.stored_kind(now)?) {
-            (Role::Cache, _) if self.changes == Some(true) => {
-                Err(bad_parameter("a cache cannot have changes=true; set it on the store bucket behind the cache"))
-            }
-            (Role::Cache, _) if self.max_bytes > Some(0) => Err(bad_parameter(
+            (Role::Cache, _) if self.changes == Some(true) => Err(Error::bad_parameter(
+                "a cache cannot have changes=true; set it on the store bucket behind the cache",
+            )),
+            (Role::Cache, _) if self.max_bytes > Some(0) => Err(Error::bad_parameter(
                 "a cache cannot have max_bytes, because it evicts entries instead; set it on a store bucket",
             )),
             (Role::Cache, kind) => kind.special_mode().map_or(Ok(BucketKind::Cache), |mode| {
-                Err(bad_parameter(format!("a cache cannot have mode={mode}; set either role=cache or that mode")))
+                Err(Error::bad_parameter(format!(
+                    "a cache cannot have mode={mode}; set either role=cache or that mode"
+                )))
             }),
             (Role::Store, kind) => Ok(kind),
         }
@@ -435,15 +434,18 @@ impl BucketSpec {
 
     /// Returns the requested delimiter, given the bucket's current settings.
     pub(crate) fn delimiter(&self, now: &BucketSettings) -> Result<Option<Delimiter>, Error> {
-        let invalid =
-            |text| bad_parameter(format!("group_by must be one printable ASCII character, such as /, got {text:?}"));
+        let invalid = |text| {
+            Error::bad_parameter(format!("group_by must be one printable ASCII character, such as /, got {text:?}"))
+        };
         let named = self.group_by.as_deref().map(|text| Delimiter::parse(text).ok_or_else(|| invalid(text)));
         let delimiter = named.transpose()?.or(now.delimiter());
         if delimiter.is_some() && self.kind(now)?.is_cache() {
-            return Err(bad_parameter("a cache cannot have group_by; set it on the store bucket behind the cache"));
+            return Err(Error::bad_parameter(
+                "a cache cannot have group_by; set it on the store bucket behind the cache",
+            ));
         }
         if delimiter != now.delimiter() && now.is_configured() {
-            return Err(bad_parameter(
+            return Err(Error::bad_parameter(
                 "group_by is fixed when a bucket is created; create another bucket, or delete this one first",
             ));
         }
@@ -452,9 +454,13 @@ impl BucketSpec {
 
     /// Returns a setting that this request would add to the bucket and that releases before 0.3.0 lack.
     pub(crate) fn newer_setting(&self, now: &BucketSettings) -> Result<Option<String>, Error> {
-        let mode = self.kind(now)?.special_mode().filter(|_| !now.is_configured());
+        if let Some(mode) = self.kind(now)?.special_mode()
+            && !now.is_configured()
+        {
+            return Ok(Some(format!("mode={mode}")));
+        }
         let adds_feed = self.changes == Some(true) && now.feed().is_none();
-        Ok(mode.map(|mode| format!("mode={mode}")).or_else(|| adds_feed.then(|| "changes=true".to_owned())))
+        Ok(adds_feed.then(|| "changes=true".to_owned()))
     }
 
     /// Validates and returns the gossiped settings, for a bucket with `replicas` replicas in total.
@@ -463,9 +469,9 @@ impl BucketSpec {
             // `any` is invalid for reads, which need a response from a node that stores the data.
             let Some(word) = level_value else { return Ok(None) };
             match word.to_string().parse() {
-                Ok(Level::Any) if name == "r" => Err(bad_parameter(format!("r: {}", LevelError::AnyReads))),
+                Ok(Level::Any) if name == "r" => Err(Error::bad_parameter(format!("r: {}", LevelError::AnyReads))),
                 Ok(level) => Ok(Some(level)),
-                Err(error) => Err(bad_parameter(format!("{name}: {}", LevelError::to_string(&error)))),
+                Err(error) => Err(Error::bad_parameter(format!("{name}: {}", LevelError::to_string(&error)))),
             }
         };
         let blind = self.blind_writes.as_deref().map(|text| one_of("blind_writes", text, &BLIND_WRITES));
@@ -475,7 +481,7 @@ impl BucketSpec {
             blind_writes: blind.transpose()?,
             ttl: match self.ttl.as_deref().map(str::parse).transpose() {
                 Ok(lifetime) => lifetime.and_then(|lifetime: Lifetime| lifetime.within(None)),
-                Err(error) => return Err(bad_parameter(format!("ttl: {}", LifetimeError::to_string(&error)))),
+                Err(error) => return Err(Error::bad_parameter(format!("ttl: {}", LifetimeError::to_string(&error)))),
             },
             max_value: self.max_value,
             max_siblings: self.max_siblings,
@@ -691,12 +697,12 @@ pub trait BucketAdmin: Send + Sync {
         _cursor: Option<ListCursor>,
         _timeout: Duration,
     ) -> BoxFuture<'_, Result<PageDocument, Error>> {
-        Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
+        Box::pin(async { Err(Error::bad_parameter("only a node has stranded keys")) })
     }
 
     /// Permanently deletes the bucket's stranded keys. Fails unless they have all been listed.
     fn discard_stranded_keys(&self, _bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
+        Box::pin(async { Err(Error::bad_parameter("only a node has stranded keys")) })
     }
 
     /// Deletes a bucket's data and settings. Later writes to the same name use the cluster defaults.

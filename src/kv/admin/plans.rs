@@ -96,7 +96,7 @@ pub fn operation_id(layout: &Layout) -> String {
 pub fn parse_operation(id: &str) -> Option<(u64, &str)> {
     let (version, hash) = id.strip_prefix("layout-")?.split_once('-')?;
     let plain = hash.len() == HASH_PREFIX_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-    version.parse().ok().filter(|_| plain).map(|version| (version, hash))
+    if plain { Some((version.parse().ok()?, hash)) } else { None }
 }
 
 /// Number of hex digits of the layout hash used in an ID.
@@ -304,7 +304,7 @@ pub fn committable(
             next.version(),
             request.version
         );
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     if newest.hash() != next.spec().parent {
         return Err(conflict(newest, next));

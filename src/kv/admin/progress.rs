@@ -143,7 +143,7 @@ pub fn operation_view(
         (done, total)
     };
     let left = |time: Duration| time.as_secs_f64() * (total - done) as f64 / done as f64;
-    let eta = running_for.filter(|_| runs && (1..total).contains(&done)).map(left);
+    let eta = if runs && (1..total).contains(&done) { running_for.map(left) } else { None };
     let error = match at {
         LayoutChangeStage::Lost => {
             Some("a different layout was committed instead; see `quorate layout show`".to_owned())

@@ -14,7 +14,7 @@ pub trait RepairAdmin: Send + Sync {
     /// Starts comparing this node's data with the other replicas and repairing differences.
     fn begin_repair(&self, request: RepairRequest) -> Result<RepairBegun, Error> {
         let _ = request;
-        Err(Error::refused(ErrorCode::NotServing, "cannot repair: this node is not in a cluster"))
+        Err(Error::not_serving("cannot repair: this node is not in a cluster"))
     }
 
     /// Returns the progress of a repair.

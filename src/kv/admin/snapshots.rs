@@ -15,7 +15,7 @@ pub trait SnapshotAdmin: Send + Sync {
     /// Starts a snapshot of all members.
     fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
         let _ = request;
-        Err(Error::refused(ErrorCode::NotServing, "cannot take a snapshot: this node is not in a cluster"))
+        Err(Error::not_serving("cannot take a snapshot: this node is not in a cluster"))
     }
 
     /// Returns the progress of a snapshot operation.

@@ -11,7 +11,7 @@ use super::{
     BucketAdmin, DegradedMember, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView,
     RepairAdmin, ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
 };
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::platform::env::BoxFuture;
 use crate::platform::security::Security;
 use crate::protocol::types::ObjectId;
@@ -71,12 +71,12 @@ pub trait NodeView:
     }
     /// Reads each owner's copy of an object, waiting at most `timeout`.
     fn replicas(&self, _id: ObjectId, _timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
-        Box::pin(async { Err(Error::refused(ErrorCode::NotServing, "this node cannot show its replicas")) })
+        Box::pin(async { Err(Error::not_serving("this node cannot show its replicas")) })
     }
     /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
     /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
     fn confirm_clock(&self, _confirmation: super::ClockConfirmation) -> Result<super::ConfirmedClock, Error> {
-        Err(Error::refused(ErrorCode::NotServing, "this node has no clock to confirm"))
+        Err(Error::not_serving("this node has no clock to confirm"))
     }
     /// Returns the certificates and tokens that the HTTP listeners enforce. The default is none.
     fn security(&self) -> Arc<Security> {

@@ -142,7 +142,7 @@ pub trait CacheKv: Send + Sync {
     #[doc(hidden)]
     fn cached_range(&self, bucket: Bucket, _: ListRange, _: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
         let detail = format!("the cached keys of {bucket} can be listed only by a node");
-        Box::pin(std::future::ready(Err(Error::refused(ErrorCode::BadParameter, detail))))
+        Box::pin(std::future::ready(Err(Error::bad_parameter(detail))))
     }
 
     /// Returns the environment in which leases are renewed and released.

@@ -151,7 +151,7 @@ impl<'a, C: Codec> Call<'a, C> {
     /// Deletes a cached value, and returns whether it is gone. The condition spares a newer value, and a cache with a
     /// backing bucket refuses it, so this never deletes stored data.
     async fn evict(&self, lookup: &Lookup<'_>, read: &CacheRead) -> bool {
-        let Some(etag) = read.answer.etag.filter(|_| read.status.is_some()) else { return false };
+        let (Some(etag), Some(_)) = (read.answer.etag, &read.status) else { return false };
         let options = WriteOptions { ttl: Lifetime::UNSPECIFIED, ..lookup.write.clone() };
         let delete = WriteRequest::delete(lookup.id.clone()).with_options(options);
         let delete = lookup.kv.submit(delete.with_condition(Condition::Version(etag.version())));
@@ -189,7 +189,7 @@ impl<'a, C: Codec> Call<'a, C> {
     }
 
     async fn fill(&self, id: ObjectId, miss: Box<Miss<'_>>, value: Option<Value>) -> Loaded<Value> {
-        let near = self.handle.near.as_ref().filter(|_| value.is_some());
+        let near = if value.is_some() { self.handle.near.as_ref() } else { None };
         let _invalidation = near.map(|near| near.invalidate_on_drop(id));
         let suspension = &self.handle.cache_state.suspension;
         Ok(suspension.observe(&self.env, self.handle.overrides.timeout(), Box::pin(miss.fill(value))).await?)

@@ -123,7 +123,7 @@ impl LockGuard {
         let is_lost = self.is_lost();
         let Self { key, release, released, .. } = self;
         drop(release);
-        let stopped = || Error::refused(ErrorCode::NotServing, "cannot release the lock, because the node has stopped");
+        let stopped = || Error::not_serving("cannot release the lock, because the node has stopped");
         let result = released.await.unwrap_or_else(|_| Err(stopped().into()));
         if is_lost { Err(HandleError::LockLost { key }) } else { result }
     }
@@ -159,7 +159,7 @@ impl Lease {
             let Some(before) = *renewed_at else { return false };
             let after = Some(before).filter(|at| !left(at).is_zero()).and_then(change);
             remaining = after.as_ref().map(left).unwrap_or_default();
-            *renewed_at = after.filter(|_| !remaining.is_zero());
+            *renewed_at = if remaining.is_zero() { None } else { after };
             remaining.is_zero()
         });
         remaining
@@ -189,15 +189,14 @@ struct Lock {
 
 impl Lock {
     async fn open<C>(bucket: &BucketHandle<C>, key: &str, ttl: Duration) -> Result<Self, HandleError> {
-        let invalid = |detail| Error::refused(ErrorCode::BadParameter, detail);
         let Some(drift) = bucket.defaults().await?.max_clock_drift else {
             bucket.defaults.clear();
             let detail = format!("a lock needs a bucket with mode=linearizable, and {} is not one", bucket.bucket);
-            return Err(invalid(detail).with_reason(ErrorReason::NotLinearizable).into());
+            return Err(Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable).into());
         };
         if ttl < 2 * drift {
             let detail = format!("a lock's TTL must be at least {:?}, twice cluster.max_clock_drift", 2 * drift);
-            return Err(invalid(detail).into());
+            return Err(Error::bad_parameter(detail).into());
         }
         // The holder's clock may also run slower than those of the nodes.
         let lease_duration = ttl - drift - ttl / 100;
@@ -210,7 +209,7 @@ impl Lock {
     }
 
     async fn back_off(&self, attempts: &mut u32) {
-        self.env.clock.sleep(BACKOFF.delay(*attempts, self.env.entropy.u64())).await;
+        self.env.clock.sleep(self.env.backoff(BACKOFF, *attempts)).await;
         *attempts = attempts.saturating_add(1);
     }
 

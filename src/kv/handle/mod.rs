@@ -300,7 +300,11 @@ impl<C> BucketHandle<C> {
 
     /// Returns the near cache if this handle may read it directly.
     fn readable_near_cache(&self) -> Option<&NearCache> {
-        let near = self.near.as_ref().filter(|_| !self.in_session)?;
+        if self.in_session {
+            return None;
+        }
+
+        let near = self.near.as_ref()?;
         let level = self.overrides.r.or_else(|| Some(self.defaults.last()?.r))?;
         is_single_replica(level).then_some(near)
     }
@@ -346,7 +350,10 @@ impl<C> BucketHandle<C> {
         let first = self.kv.submit(request);
         async move {
             let result = first.await.map(drop);
-            let Some(retry) = retry.filter(|_| result.as_ref().is_err_and(restore::is_refusal)) else { return result };
+            let retry = match retry {
+                Some(retry) if result.as_ref().is_err_and(restore::is_refusal) => retry,
+                _ => return result,
+            };
             drop(result);
             Box::pin(restore::before_write(self)).await?;
             self.kv.submit(*retry).await.map(drop)

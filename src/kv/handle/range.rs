@@ -211,9 +211,11 @@ impl<C> Scan<C> {
 
     /// Ends the scan after `size` more keys. A node's cursor cannot point among the keys that it has already sent.
     fn limit_to_page(&mut self, size: usize) -> Result<(), Error> {
-        let detail = "a page needs a size of at least 1, and a scan from which `next` has not read";
-        let unread = size.checked_sub(self.page.len()).filter(|_| size > 0);
-        self.left = self.left.min(unread.ok_or_else(|| Error::refused(ErrorCode::BadParameter, detail))?);
+        if size == 0 || size < self.page.len() {
+            let detail = "a page needs a size of at least 1, and a scan from which `next` has not read";
+            return Err(Error::bad_parameter(detail));
+        }
+        self.left = self.left.min(size - self.page.len());
         Ok(())
     }
 
@@ -267,7 +269,7 @@ impl<C: Codec> Scan<C> {
     pub async fn next(&mut self) -> Result<Option<ScanEntry<C::Item>>, HandleError> {
         if self.range.delimiter.is_some() {
             let detail = "a folder has no value, so a scan with a delimiter has no entries; ask for its keys";
-            return Err(Error::refused(ErrorCode::BadParameter, detail).into());
+            return Err(Error::bad_parameter(detail).into());
         }
 
         let Some(Listed::Key(RangeKey { view, context, term })) = self.next_listed(true).await? else {

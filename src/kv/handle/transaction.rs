@@ -75,7 +75,7 @@ impl<C> BucketHandle<C> {
                 return result;
             }
             let env = self.env();
-            env.clock.sleep(CONFLICT_BACKOFF.delay(conflicts, env.entropy.u64())).await;
+            env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
             conflicts = conflicts.saturating_add(1);
         }
     }

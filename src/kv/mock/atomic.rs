@@ -4,7 +4,7 @@ use super::{MockKv, State, quorum_counts, read_quorum};
 use crate::datatypes::atomic::{Applied, Entry, Moment, Operation, Register};
 use crate::kv::admin::BucketRules;
 use crate::kv::{
-    ContextToken, Counted, ETag, Error, ErrorCode, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
+    ContextToken, Counted, ETag, Error, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
     WriteOptions, WriteRequest, etag_of, views,
 };
 use crate::protocol::causality::{BlindWrites, MergeRules};
@@ -15,7 +15,7 @@ impl State {
         let counted = read_quorum(options.r)?;
         reject_weak(options.sloppy, &id.bucket)?;
         let is_weak = counted.needed == 1 && options.floor.is_none();
-        let stale = self.lagging_registers.get(id).filter(|_| is_weak);
+        let stale = if is_weak { self.lagging_registers.get(id) } else { None };
         let register = stale.or(self.registers.get(id)).cloned().unwrap_or_default();
         let answer = read(register, self.wall).into_read_answer(counted, options.explain.then(Default::default));
         Ok(if is_weak { answer.without_version() } else { answer })
@@ -69,7 +69,7 @@ impl MockKv {
         };
         let value =
             register.entry.map(|Entry { value, content_type, meta, .. }| Value { bytes: value, content_type, meta });
-        let plain = WriteRequest { value, options, expires_at: applied.expires_at, ..WriteRequest::delete(id.clone()) };
+        let plain = WriteRequest { options, expires_at: applied.expires_at, ..WriteRequest::new(id.clone(), value) };
         request.into_answer(applied, Counted::default(), None, now)?;
         self.write_object(state, plain)
     }
@@ -103,7 +103,7 @@ pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall)
 fn reject_weak(is_weak: bool, bucket: &Bucket) -> Result<(), Error> {
     if is_weak {
         let detail = format!("bucket {bucket} is linearizable and needs a majority of its replicas; omit sloppy and w");
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     Ok(())
 }

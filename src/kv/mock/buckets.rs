@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
 use crate::kv::defaults::parse_spec;
 use crate::kv::ensure::Settings;
-use crate::kv::{BucketDefaults, Error, ErrorCode};
+use crate::kv::{BucketDefaults, Error};
 use crate::protocol::causality::{DriftRule, MergeRules};
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Index};
@@ -41,17 +41,17 @@ impl MockBuckets {
         let current_mode = current.kind().special_mode();
         if current_mode != kind.special_mode() && (current_mode.is_some() || has_data) {
             let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         if wanted.mode != current.mode && self.settings.contains_key(&bucket) {
             let detail = format!("mode is fixed when a bucket is created, and {bucket} has settings");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         let delimiter = spec.delimiter(&current)?;
         let keeps_delimiter = delimiter == current.delimiter();
         if !keeps_delimiter && (has_data || self.settings.contains_key(&bucket)) {
             let detail = format!("group_by is fixed when a bucket is created, and {bucket} has keys or settings");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
         let mut settings = BucketSettings { role: wanted.role, mode: wanted.mode, generation, ..current };
@@ -60,8 +60,9 @@ impl MockBuckets {
             settings.kind().check_indexable()?;
         }
         settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
-        let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
-        match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
+        let backing = if settings.kind().is_cache() { spec.backing.as_deref() } else { None };
+        let backing = backing.map(Bucket::new).transpose();
+        match backing.map_err(|error| Error::bad_parameter(format!("backing: {error}")))? {
             Some(backing) => self.backing.insert(bucket.clone(), backing),
             None => self.backing.remove(&bucket),
         };

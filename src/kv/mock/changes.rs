@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::MockKv;
 use crate::kv::{
-    Change, ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, ErrorReason, LIST_BYTES, ListCursor, ReadOptions,
+    Change, ChangeCursor, ChangeOptions, ChangePage, Error, ErrorReason, LIST_BYTES, ListCursor, ReadOptions,
 };
 use crate::platform::env::Env;
 use crate::protocol::types::collect::CollectMap as _;
@@ -47,7 +47,7 @@ impl Position {
 
     fn parse(cursor: &ChangeCursor, bucket: &Bucket, prefix: &[u8]) -> Result<Self, Error> {
         let mut content = ListCursor(cursor.to_string()).start_after(bucket, prefix)?;
-        let mut next = || content.try_get_u64().map_err(|_| Error::refused(ErrorCode::BadParameter, "invalid cursor"));
+        let mut next = || content.try_get_u64().map_err(|_| Error::bad_parameter("invalid cursor"));
         Ok(Self { feed: next()?, expiries: next()?, started: next()?, after: next()? })
     }
 }
@@ -98,7 +98,7 @@ impl MockKv {
         };
         if (Some(position.feed), position.expiries) != (feed, expiries) {
             let detail = "the cursor has expired; discard the copy and start again without a cursor";
-            return Err(Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::CursorExpired));
+            return Err(Error::bad_parameter(detail).with_reason(ErrorReason::CursorExpired));
         }
         let in_scope = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
         let due = state.log.latest.iter().filter(|(id, sequence)| **sequence > position.after && in_scope(id));

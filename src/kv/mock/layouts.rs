@@ -159,6 +159,16 @@ impl MockLayoutState {
         self.with_facts(|view, facts| operations::plan(view, facts, &request.into())).map_err(|reason| refused(&reason))
     }
 
+    fn plan_and_propose(
+        &mut self,
+        request: PlanRequest,
+        force: bool,
+        accept_data_loss: bool,
+    ) -> Result<LayoutChangeStarted, Error> {
+        let plan = self.plan(request)?;
+        self.propose(&plan, CommitRequest { version: plan.next.version(), force, accept_data_loss })
+    }
+
     fn propose(&mut self, plan: &Plan, request: CommitRequest) -> Result<LayoutChangeStarted, Error> {
         self.with_facts(|view, facts| committable(view, facts, plan, request))?;
         let next = match std::mem::take(&mut self.next) {
@@ -208,24 +218,14 @@ impl LayoutAdmin for MockLayouts {
 
     fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         let SkipRequest { members, force, accept_data_loss } = request;
-        let mut known = self.lock();
-        let plan = known.plan(PlanRequest { remove: members, ..PlanRequest::default() });
-        let started = plan.and_then(|plan| {
-            let version = plan.next.version();
-            known.propose(&plan, CommitRequest { version, force, accept_data_loss })
-        });
-        Box::pin(std::future::ready(started))
+        let plan = PlanRequest { remove: members, ..PlanRequest::default() };
+        Box::pin(std::future::ready(self.lock().plan_and_propose(plan, force, accept_data_loss)))
     }
 
     fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         let AbortRequest { remove, force, accept_data_loss } = request;
-        let mut known = self.lock();
-        let plan = known.plan(PlanRequest { remove, abort: true, ..PlanRequest::default() });
-        let started = plan.and_then(|plan| {
-            let version = plan.next.version();
-            known.propose(&plan, CommitRequest { version, force, accept_data_loss })
-        });
-        Box::pin(std::future::ready(started))
+        let plan = PlanRequest { remove, abort: true, ..PlanRequest::default() };
+        Box::pin(std::future::ready(self.lock().plan_and_propose(plan, force, accept_data_loss)))
     }
 
     fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {

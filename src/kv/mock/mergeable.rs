@@ -3,7 +3,7 @@
 use super::{ACTOR, MockKv, State, quorum_counts};
 use crate::kv::admin::BucketRules;
 use crate::kv::mergeable::tokens_of;
-use crate::kv::{Error, WriteAnswer, WriteRequest, open_context};
+use crate::kv::{Error, WriteAnswer, WriteRequest};
 use crate::protocol::causality::mergeable::{Applied, DataType, Writer};
 use crate::protocol::causality::{BlindWrites, MergeRules, Payload, Supersedes, Write};
 use crate::protocol::types::Wall;
@@ -20,9 +20,7 @@ impl MockKv {
         let rules = BucketRules { max_value: self.rules.max_value as u64, blind_writes, ..BucketRules::BUILT_IN };
         let command = request.to_command(data_type, &rules)?;
         let counted = quorum_counts(options.w)?;
-        self.floor(id, options.floor.as_ref())?;
-        let context = options.context.as_ref().map(|token| open_context(&self.keys, id, token)).transpose()?;
-        let context = context.map(|(_, context)| context);
+        let context = self.open_tokens(id, options)?;
 
         state.wall = Wall(state.wall.0 + 1);
         let now = state.wall;

@@ -71,7 +71,11 @@ impl Subscriptions {
 impl Inner {
     /// Returns the subscription for a miss in a bucket, starting it if necessary, or `None` if there can be none.
     pub(super) fn subscribe(self: &Arc<Self>, bucket: &Bucket) -> Option<Arc<Subscription>> {
-        let watch = self.source.as_watch().filter(|_| !self.max_staleness.is_zero())?;
+        if self.max_staleness.is_zero() {
+            return None;
+        }
+
+        let watch = self.source.as_watch()?;
         let mut running = self.subscriptions.lock();
         let now = self.clock.now();
         if let Some(running) = running.get_mut(bucket) {
@@ -138,7 +142,7 @@ impl Task {
                 Err(error) => {
                     debug!(bucket = %self.bucket, %error, "cannot get the invalidations of a near cache");
                     failures += 1;
-                    let backoff = BATCH_DELAY + RETRY_BACKOFF.delay(failures, env.entropy.u64());
+                    let backoff = BATCH_DELAY + env.backoff(RETRY_BACKOFF, failures);
                     if is_outage(&error) { backoff } else { REJECTED_DELAY }
                 }
             };

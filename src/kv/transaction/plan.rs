@@ -195,5 +195,5 @@ pub(crate) fn not_linearizable_error(bucket: &Bucket) -> Error {
     let detail = format!(
         "bucket {bucket} has no transactions; create a bucket for them with `quorate bucket set NAME mode=linearizable`"
     );
-    Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable)
+    Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable)
 }

@@ -39,7 +39,8 @@ pub(super) struct StoredResult {
 
 /// Returns the key of the request's receipt, if it has an idempotency key and can write.
 pub(super) fn receipt_id(request: &TransactionRequest) -> Option<ObjectId> {
-    let key = request.idempotency_key.as_ref().filter(|_| request.written().next().is_some())?;
+    request.written().next()?;
+    let key = request.idempotency_key.as_ref()?;
     let key = Key::new(format!("receipt/{}", &blake3::hash(key).to_hex()[..32])).ok()?;
     Some(ObjectId::new(request.bucket.hidden(), key))
 }

@@ -68,11 +68,12 @@ impl BucketLimits {
             .token
             .as_ref()
             .and_then(|token| Some(Rate { limited: Limited::Token, name: &token.name, limit: token.max_rate?.get() }));
-        let backing = self.backing_rate.as_ref().filter(|_| effect != Effect::Read);
+        let backing = if effect == Effect::Read { None } else { self.backing_rate.as_ref() };
+        let quota = if effect == Effect::Write { self.reached.as_ref() } else { None };
         [
             // The token comes first, so that its excess does not use up the rate of a bucket that others share.
             of_token.map(Ok),
-            self.reached.as_ref().filter(|_| effect == Effect::Write).map(|quota| Err(quota.error())),
+            quota.map(|quota| Err(quota.error())),
             self.max_rate.map(|limit| of_bucket(bucket, limit)),
             backing.map(|(backing, limit)| of_bucket(backing, *limit)),
         ]
@@ -92,7 +93,7 @@ impl Rate<'_> {
         let Self { limited, name, limit } = self;
         let kind = if limited == Limited::Token { "token" } else { "bucket" };
         let detail = format!("{kind} {name} is over its max_rate of {limit} requests per second; retry later");
-        let error = Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::RateLimited);
+        let error = Error::overloaded(detail).with_reason(ErrorReason::RateLimited);
         Error { retry_after: Some(wait.max(MIN_RETRY_DELAY)), ..error }
     }
 }
@@ -157,8 +158,11 @@ impl Limiter {
 
     /// Admits or refuses a request that cannot wait.
     pub(super) fn take(&self, rate: Rate<'_>, now: Mono) -> Result<(), Error> {
-        let wait = self.with_state(rate, now, |state| state.take(now).err().filter(|_| !state.shared.pass()));
-        wait.map_or(Ok(()), |wait| Err(rate.error(wait)))
+        let taken = self.with_state(rate, now, |state| match state.take(now) {
+            Err(wait) if !state.shared.pass() => Err(wait),
+            _ => Ok(()),
+        });
+        taken.map_err(|wait| rate.error(wait))
     }
 
     /// Admits a request after those that already wait in its queue.

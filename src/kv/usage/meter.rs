@@ -139,7 +139,10 @@ impl Meter {
 
     /// Returns the `max_bytes` that a bucket has reached.
     pub(crate) fn reached_quota(&self, bucket: &Bucket) -> Option<Quota> {
-        self.has_limits.load(Relaxed).then(|| self.table.load().buckets.get(bucket)?.limits.reached.clone())?
+        if !self.has_limits.load(Relaxed) {
+            return None;
+        }
+        self.table.load().buckets.get(bucket)?.limits.reached.clone()
     }
 
     /// Counts a request whose response had `received` bytes.

@@ -10,6 +10,7 @@ use tracing::{Instrument, Span, warn};
 
 use super::counters::Verdict;
 use super::{Effect, Meter, Request, Target};
+use crate::kv::millis;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Blocking;
 use crate::platform::metrics::OutcomeLabel;
@@ -75,7 +76,7 @@ impl<'a> Metered<'a> {
         let began = meter.env.clock.now();
         // Sampled requests send other messages, and a simulation must not depend on its log level.
         let has_spans = are_spans_enabled() && meter.env.blocking != Blocking::Inline;
-        let span = has_spans.then(|| start_span(meter, &client, &request)).flatten();
+        let span = if has_spans { start_span(meter, &client, &request) } else { None };
         let caller = request.trace.and_then(|trace| CallerTrace::of_request(trace.id));
         request.trace = match &span {
             Some(span) => Some(Trace { id: span.trace, request: request.trace.and_then(|trace| trace.request) }),
@@ -144,7 +145,8 @@ impl<'a> Metered<'a> {
             Some(BUCKET_FULL) => Verdict::Limited,
             Some(_) => Verdict::Failed,
         };
-        let took_us = self.ended.filter(|_| request.wait.is_zero()).map(|at| at.0.saturating_sub(self.began.0));
+        let took_us =
+            if request.wait.is_zero() { self.ended.map(|at| at.0.saturating_sub(self.began.0)) } else { None };
         self.meter.record(&self.client, request, verdict, ended.received, took_us);
     }
 
@@ -180,7 +182,7 @@ impl<'a> Metered<'a> {
             key = key.map(|key| truncate_key(key)),
             level = request.level.map(display),
             outcome = ended.outcome.as_str(),
-            took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            took_ms = millis(took),
             token = client.token.as_ref().map(|token| token.name.as_str()),
             remote = client.address.map(display),
             trace = request.trace.map(|trace| display(trace.id)),

@@ -127,10 +127,6 @@ pub struct BatchDefaults {
     pub trace: Option<Trace>,
 }
 
-fn bad_parameter(detail: impl Into<String>) -> Error {
-    Error::refused(ErrorCode::BadParameter, detail)
-}
-
 /// Derives the idempotency key of operation `index` (zero-based) from the batch's key, so that retrying a batch
 /// deduplicates each write. The format is `batch/AT/` followed by the hex BLAKE3 hash of the batch's key.
 #[must_use]
@@ -141,16 +137,20 @@ pub fn derive_idempotency_key(batch: &[u8], index: usize) -> Bytes {
 impl OperationDocument {
     /// Parses the bucket and key.
     pub fn id(&self) -> Result<ObjectId, Error> {
-        let bucket = Bucket::new(&self.bucket).map_err(|invalid| bad_parameter(invalid.to_string()))?;
+        let bucket = Bucket::new(&self.bucket).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?;
         let key = match (&self.key, &self.key_b64) {
-            (Some(_), Some(_)) => return Err(bad_parameter("the key is given twice; set either key or key_b64")),
-            (None, None) => return Err(bad_parameter("no key given; set key, or key_b64 for a key that is not UTF-8")),
+            (Some(_), Some(_)) => {
+                return Err(Error::bad_parameter("the key is given twice; set either key or key_b64"));
+            }
+            (None, None) => {
+                return Err(Error::bad_parameter("no key given; set key, or key_b64 for a key that is not UTF-8"));
+            }
             (Some(text), None) => Bytes::from(text.clone()),
             (None, Some(text)) => {
-                from_base64(text).ok_or_else(|| bad_parameter("key_b64 is not base64 or base64url"))?
+                from_base64(text).ok_or_else(|| Error::bad_parameter("key_b64 is not base64 or base64url"))?
             }
         };
-        Ok(ObjectId::new(bucket, Key::new(key).map_err(|invalid| bad_parameter(invalid.to_string()))?))
+        Ok(ObjectId::new(bucket, Key::new(key).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?))
     }
 
     /// Validates the fields and builds the operation, filling in omitted options from the defaults.
@@ -166,8 +166,8 @@ impl OperationDocument {
                 self.reject_fields("a delete", &["value", "value_b64", "content_type", "meta", "ttl"])?;
                 Ok(Operation::Delete(id, self.write_options(defaults)?))
             }
-            "patch" => Err(bad_parameter("a patch needs increment, add, remove, set, clear or an expiry")),
-            other => Err(bad_parameter(format!("op must be get, put, patch or delete, got {other:?}"))),
+            "patch" => Err(Error::bad_parameter("a patch needs increment, add, remove, set, clear or an expiry")),
+            other => Err(Error::bad_parameter(format!("op must be get, put, patch or delete, got {other:?}"))),
         }
     }
 
@@ -179,7 +179,9 @@ impl OperationDocument {
         defaults: &BatchDefaults,
     ) -> Result<crate::kv::WriteRequest, Error> {
         if self.op != "patch" {
-            return Err(bad_parameter("increment, add, remove, set and clear apply only to a patch; set op to patch"));
+            return Err(Error::bad_parameter(
+                "increment, add, remove, set and clear apply only to a patch; set op to patch",
+            ));
         }
         self.reject_fields("a patch", &["value", "value_b64", "content_type", "meta"])?;
         Ok(crate::kv::WriteRequest::update(self.id()?, update).with_options(self.write_options(defaults)?))
@@ -205,13 +207,13 @@ impl OperationDocument {
         };
         match names.iter().find(specified) {
             None => Ok(()),
-            Some(name) => Err(bad_parameter(format!("{name} does not apply to {what}; remove it"))),
+            Some(name) => Err(Error::bad_parameter(format!("{name} does not apply to {what}; remove it"))),
         }
     }
 
     fn level(&self, own: Option<&LevelValue>, defaults: Level) -> Result<Level, Error> {
         let Some(level_value) = own.or(self.consistency.as_ref()) else { return Ok(defaults) };
-        level_value.to_string().parse().map_err(|error: LevelError| bad_parameter(error.to_string()))
+        level_value.to_string().parse().map_err(|error: LevelError| Error::bad_parameter(error.to_string()))
     }
 
     fn read_options(&self, defaults: &BatchDefaults) -> Result<ReadOptions, Error> {
@@ -221,7 +223,7 @@ impl OperationDocument {
         self.reject_fields("a get", &["idempotency_key"])?;
         let r = self.level(self.r.as_ref(), defaults.r)?;
         if r == Level::Any {
-            return Err(bad_parameter(LevelError::AnyReads.to_string()));
+            return Err(Error::bad_parameter(LevelError::AnyReads.to_string()));
         }
         Ok(ReadOptions {
             r,
@@ -240,14 +242,14 @@ impl OperationDocument {
         let w = self.level(self.w.as_ref(), defaults.w)?;
         let specified = self.sloppy.or(defaults.said_sloppy);
         if (w, specified) == (Level::Any, Some(false)) {
-            return Err(bad_parameter(
+            return Err(Error::bad_parameter(
                 "consistency level any counts hints, so it conflicts with sloppy=off; use level one",
             ));
         }
         let ttl = self.ttl.as_deref().map(str::parse).transpose();
         let key = self.idempotency_key.clone().map(Bytes::from);
         if key.as_ref().is_some_and(|key| !(1..=MAX_IDEMPOTENCY_KEY).contains(&key.len())) {
-            return Err(bad_parameter(format!("idempotency_key must be 1 to {MAX_IDEMPOTENCY_KEY} bytes")));
+            return Err(Error::bad_parameter(format!("idempotency_key must be 1 to {MAX_IDEMPOTENCY_KEY} bytes")));
         }
         Ok(WriteOptions {
             w,
@@ -255,11 +257,11 @@ impl OperationDocument {
             timeout: defaults.timeout,
             context: self.context.clone(),
             idempotency_key: key,
-            ttl: ttl.map_err(|error: LifetimeError| bad_parameter(format!("ttl: {error}")))?.unwrap_or_default(),
+            ttl: ttl.map_err(|error: LifetimeError| Error::bad_parameter(format!("ttl: {error}")))?.unwrap_or_default(),
             return_body: match self.return_.as_deref() {
                 None => false,
                 Some("body") => true,
-                Some(other) => return Err(bad_parameter(format!("return must be body, got {other:?}"))),
+                Some(other) => return Err(Error::bad_parameter(format!("return must be body, got {other:?}"))),
             },
             explain: defaults.explain,
             sloppy: specified.unwrap_or(defaults.sloppy),
@@ -270,18 +272,22 @@ impl OperationDocument {
 
     fn value(self) -> Result<Value, Error> {
         let bytes = match (self.value, self.value_b64) {
-            (Some(_), Some(_)) => return Err(bad_parameter("the value is given twice; set either value or value_b64")),
+            (Some(_), Some(_)) => {
+                return Err(Error::bad_parameter("the value is given twice; set either value or value_b64"));
+            }
             (None, None) => {
-                return Err(bad_parameter("no value given; set value, or value_b64 for a value that is not UTF-8"));
+                return Err(Error::bad_parameter(
+                    "no value given; set value, or value_b64 for a value that is not UTF-8",
+                ));
             }
             (Some(text), None) => Bytes::from(text),
             (None, Some(text)) => {
-                from_base64(&text).ok_or_else(|| bad_parameter("value_b64 is not base64 or base64url"))?
+                from_base64(&text).ok_or_else(|| Error::bad_parameter("value_b64 is not base64 or base64url"))?
             }
         };
         let size: usize = self.meta.iter().map(|(name, value)| name.len() + value.len()).sum();
         if size > MAX_META {
-            return Err(bad_parameter(format!("meta must be at most {MAX_META} bytes in total, got {size}")));
+            return Err(Error::bad_parameter(format!("meta must be at most {MAX_META} bytes in total, got {size}")));
         }
         Ok(Value { bytes, content_type: self.content_type, meta: self.meta })
     }
@@ -313,8 +319,9 @@ impl OperationDocument {
             }
             Operation::Put(_, _, options) | Operation::Delete(_, options) => {
                 let key = options.idempotency_key.map(|key| String::from_utf8(key.into()));
-                document.idempotency_key =
-                    key.transpose().map_err(|_| bad_parameter("an Idempotency-Key in an HTTP batch must be UTF-8"))?;
+                document.idempotency_key = key
+                    .transpose()
+                    .map_err(|_| Error::bad_parameter("an Idempotency-Key in an HTTP batch must be UTF-8"))?;
                 document.w = Some(LevelValue::Text(options.w.to_string()));
                 document.durable = (options.durable > 0).then_some(options.durable);
                 document.sloppy = (options.sloppy || options.w != Level::Any).then_some(options.sloppy);

@@ -14,6 +14,7 @@ use super::{
     ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport,
     SiblingView, Value,
 };
+use crate::kv::millis;
 use crate::protocol::causality::Dot;
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::{ActorId, Digest, Key, ObjectId, Stamp};
@@ -124,14 +125,17 @@ pub(crate) fn parse_condition(
     if_none_match: Option<&str>,
 ) -> Result<Option<super::Condition>, Error> {
     use super::Condition;
-    let invalid = |detail: &str| Error::refused(ErrorCode::BadParameter, detail);
     match (if_match, if_none_match) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(invalid("a write has one condition; send either If-Match or If-None-Match")),
+        (Some(_), Some(_)) => {
+            Err(Error::bad_parameter("a write has one condition; send either If-Match or If-None-Match"))
+        }
         (None, Some("*")) => Ok(Some(Condition::Absent)),
-        (None, Some(_)) => Err(invalid("If-None-Match on a write must be *; use If-Match to compare an ETag")),
+        (None, Some(_)) => {
+            Err(Error::bad_parameter("If-None-Match on a write must be *; use If-Match to compare an ETag"))
+        }
         (Some("*"), None) => Ok(Some(Condition::Exists)),
-        (Some(text), None) if text.contains(',') => Err(invalid("if_match must be * or one ETag")),
+        (Some(text), None) if text.contains(',') => Err(Error::bad_parameter("if_match must be * or one ETag")),
         (Some(text), None) => Ok(Some(Condition::of(parse_etag(text)))),
     }
 }
@@ -139,7 +143,7 @@ pub(crate) fn parse_condition(
 /// Parses exactly `digits` hexadecimal digits.
 fn hex(text: &str, digits: usize) -> Option<u128> {
     let plain = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u128::from_str_radix(text, 16).ok().filter(|_| plain)
+    if plain { u128::from_str_radix(text, 16).ok() } else { None }
 }
 
 /// An object with all its siblings, as JSON.
@@ -401,7 +405,7 @@ impl ProblemDocument {
             answered: error.answered,
             n: error.n,
             retry: retry.map(str::to_owned),
-            retry_after_ms: error.retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
+            retry_after_ms: error.retry_after.map(millis),
             request_id: String::new(),
             layout: error.layout,
             replicas: replica_results(error.replicas).collect(),

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{MAX_META, date, from_base64, to_base64};
 use crate::kv::transaction::MAX_OPERATIONS;
 use crate::kv::{
-    Condition, Error, ErrorCode, KeyOperation, KeyResult, Lifetime, LifetimeError, TransactionAnswer,
-    TransactionRequest, Value,
+    Condition, Error, KeyOperation, KeyResult, Lifetime, LifetimeError, TransactionAnswer, TransactionRequest, Value,
 };
 use crate::protocol::types::secret::without_bom;
 use crate::protocol::types::{Bucket, Key, json};
@@ -238,9 +237,7 @@ impl TransactionOperation {
 impl TransactionDocument {
     /// Parses a request body.
     pub(crate) fn parse(bucket: Bucket, body: &[u8]) -> Result<TransactionRequest, Error> {
-        let bad = |cause: &dyn std::fmt::Display| {
-            Error::refused(ErrorCode::BadParameter, format!("invalid transaction: {cause}"))
-        };
+        let bad = |cause: &dyn std::fmt::Display| Error::bad_parameter(format!("invalid transaction: {cause}"));
         json::check_count(body, usize::MAX).map_err(|error| bad(&error))?;
         let Self { conditions, ops } = json::from_slice(without_bom(body)).map_err(|error| bad(&error))?;
         let at = |list, position, invalid: Invalid| bad(&format_args!("{list}[{position}]: {invalid}"));
@@ -264,7 +261,7 @@ impl From<TransactionAnswer> for TransactionResults {
     fn from(TransactionAnswer { results, replayed }: TransactionAnswer) -> Self {
         let result = |KeyResult { version, value, expires_at }| {
             let text = value.as_ref().and_then(|value| std::str::from_utf8(&value.bytes).ok()).map(str::to_owned);
-            let value_b64 = value.as_ref().filter(|_| text.is_none()).map(|value| to_base64(&value.bytes));
+            let value_b64 = if text.is_some() { None } else { value.as_ref().map(|value| to_base64(&value.bytes)) };
             let Value { content_type, meta, .. } = value.unwrap_or_default();
             let etag = version.map(|version| version.to_string());
             let expires_at = expires_at.map(date::rfc3339);

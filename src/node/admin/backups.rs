@@ -64,6 +64,7 @@ impl BackupAdmin for BackupRequests {
                 return Err(not_linearizable_error(&bucket));
             }
             locks::check_available(node, &bucket)?;
+
             node.collections.restore(&services.requests.atomic.locks, &bucket, &pages).await
         })
     }

@@ -16,9 +16,9 @@ pub(super) fn confirm(node: &NodeState, confirmation: &ClockConfirmation) -> Res
     node.ensure_serving()?;
     let now = node.env.clock.wall();
     let time = rfc3339(now);
+
     if let Some(text) = &confirmation.time {
-        let invalid =
-            || Error::refused(ErrorCode::BadParameter, "time must be in RFC 3339, such as 2026-01-01T00:00:00Z");
+        let invalid = || Error::bad_parameter("time must be in RFC 3339, such as 2026-01-01T00:00:00Z");
         let expected = parse_rfc3339(text).ok_or_else(invalid)?;
         if Duration::from_millis(expected.0.abs_diff(now.0)) > TOLERANCE {
             let detail = format!(

@@ -1,7 +1,7 @@
 //! Metrics and region cuts for applications that embed nodes.
 
+use crate::kv::Error;
 use crate::kv::admin::{FaultAdmin, FaultKind, FaultRequest, NodeView};
-use crate::kv::{Error, ErrorCode};
 use crate::node::Node;
 
 /// Returns a node's metrics in the Prometheus text format, as its `/metrics` route does.
@@ -23,21 +23,20 @@ impl RegionCut {
         let mut cut = Self { links: Vec::new() };
         for node in nodes {
             if node.services().state.fault_injection.is_none() {
-                return Err(Error::refused(
-                    ErrorCode::BadParameter,
-                    "a region cut needs nodes built with `link_faults`",
-                ));
+                return Err(Error::bad_parameter("a region cut needs nodes built with `link_faults`"));
             }
+
             let layout = node.services().state.newest_layout()?;
-            let is_inside = layout.region_of(node.services().state.replica.identity().store()) == Some(region);
+            let is_inside = layout.region_of(node.services().state.store()) == Some(region);
             for peer in layout.members().iter().filter(|member| (member.region == region) != is_inside) {
                 node.set_fault(request(FaultKind::Cut, &peer.name))?;
                 cut.links.push((node.clone(), peer.name.clone()));
             }
         }
+
         if cut.links.is_empty() {
             let detail = format!("no link of these nodes crosses the border of region {region:?}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         Ok(cut)
     }

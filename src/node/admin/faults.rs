@@ -73,12 +73,14 @@ impl FaultAdmin for Node {
                 format!("{name:?} does not run in this process; send the request to that node"),
             )
         };
+
         if let Some(other) = request.node.as_ref().filter(|node| *node != me) {
             let done = request.kind == FaultKind::Heal && broken.host.revive(other);
             return if done { self.faults_view() } else { Err(unknown(other)) };
         }
+
         let peers = peer_addresses(&self.services().state, request.peer.as_deref())?;
-        let to_error = |what: &str| Error::refused(ErrorCode::BadParameter, format!("{what}, up to {MAX_FAULT_MS}"));
+        let to_error = |what: &str| Error::bad_parameter(format!("{what}, up to {MAX_FAULT_MS}"));
         let ms = request.ms.filter(|ms| ms.unsigned_abs() <= MAX_FAULT_MS);
         let change = |update: &dyn Fn(&mut LinkFault)| {
             for address in &peers {
@@ -87,6 +89,7 @@ impl FaultAdmin for Node {
                 broken.links.set(address, fault);
             }
         };
+
         match request.kind {
             FaultKind::Cut => change(&|fault| (fault.cut_to, fault.cut_from) = (true, true)),
             FaultKind::Slow => {
@@ -101,7 +104,7 @@ impl FaultAdmin for Node {
             }
             FaultKind::Kill if broken.host.kill(me) => {}
             FaultKind::Kill => {
-                return Err(Error::refused(ErrorCode::Overloaded, "too many kill requests are pending; retry shortly"));
+                return Err(Error::overloaded("too many kill requests are pending; retry shortly"));
             }
             FaultKind::Heal if request.peer.is_some() => change(&|fault| *fault = LinkFault::default()),
             FaultKind::Heal => {
@@ -111,6 +114,7 @@ impl FaultAdmin for Node {
                 broken.disk.clear();
             }
         }
+
         tracing::warn!(kind = ?request.kind, peer = request.peer, ms = request.ms, "applied a fault injection request");
         self.faults_view()
     }
@@ -131,10 +135,11 @@ impl FaultAdmin for Node {
             DiskFault::Slow { ms: ms @ 1..=MAX_FAULT_MS } => Duration::from_millis(ms),
             DiskFault::Slow { ms } => {
                 let detail = format!("the flush delay must be 1 to {MAX_FAULT_MS} ms, got {ms} ms");
-                return Err(Error::refused(ErrorCode::BadParameter, detail));
+                return Err(Error::bad_parameter(detail));
             }
             DiskFault::Hang {} => FlushDelay::HANG,
         };
+
         injection.disk.set(time, None);
         tracing::warn!(%fault, "injected a disk fault");
         self.disk_fault_view()
@@ -151,6 +156,7 @@ pub(super) fn active_faults(node: &NodeState) -> Option<Vec<FaultView>> {
     if clock.ahead() != 0 {
         faults.push(FaultView { kind: FaultKind::Skew, peer: None, ms: Some(clock.ahead()) });
     }
+
     let layout = node.layout_manager.newest();
     for (address, fault) in links.current() {
         let members = layout.iter().flat_map(|layout| layout.members());
@@ -168,16 +174,15 @@ pub(super) fn active_faults(node: &NodeState) -> Option<Vec<FaultView>> {
 
 /// Returns the peer address of the named member, or of all other members if `peer` is `None`.
 fn peer_addresses(node: &NodeState, peer: Option<&str>) -> Result<Vec<String>, Error> {
-    let me = node.replica.identity().store();
+    let me = node.store();
     let layout = node.layout_manager.newest();
     let others = layout.iter().flat_map(|layout| layout.members()).filter(|member| member.store != me);
     let named = others.filter(|member| peer.is_none_or(|peer| member.name == peer));
     let addresses: Vec<String> = named.map(|member| node.peers.address_of(member)).collect();
     match peer {
-        Some(name) if addresses.is_empty() => Err(Error::refused(
-            ErrorCode::BadParameter,
-            format!("{name:?} is not a peer of this node; see `quorate members`"),
-        )),
+        Some(name) if addresses.is_empty() => {
+            Err(Error::bad_parameter(format!("{name:?} is not a peer of this node; see `quorate members`")))
+        }
         _ => Ok(addresses),
     }
 }

@@ -15,10 +15,10 @@ use crate::protocol::ring::{Layout, Member};
 const MANY_FORMER_MEMBERS: usize = 100_000;
 const MAX_NAMED_BUCKETS: usize = 10;
 const COMPLETION_WAIT: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn add_warnings(node: &NodeState, snapshot: &LayoutSnapshot, list: &mut Warnings) {
     let Some(fleet) = &node.fleet else { return };
+
     if let Err(closed) = fleet.check_stores(|_| true, |_| false) {
         let text = format!("{closed}. Closed: {}", describe_closed(snapshot.newest()));
         list.add_with_command("data_lost", text, "quorate layout accept-data-loss");
@@ -26,11 +26,13 @@ pub(super) fn add_warnings(node: &NodeState, snapshot: &LayoutSnapshot, list: &m
     if let Err(closed @ StoresClosed::Fenced(_)) = fleet.check_stores(|_| false, |_| true) {
         list.add_with_command("no_majority_contact", closed.to_string(), "quorate members");
     }
+
     if snapshot.is_guest() {
         let text = "a cut keeps the fleet from admitting this node, so it stores nothing and serves through the members of \
                     its region; stop no member until the cut has healed";
         list.add_with_command("guest", text, "quorate members");
     }
+
     if let Some((space, reserve)) = node.replica.health().disk_space().space() {
         let used = space.total.saturating_sub(space.free);
         let sharers = sharers_of_a_lost_member(snapshot);
@@ -52,6 +54,7 @@ pub(super) fn add_warnings(node: &NodeState, snapshot: &LayoutSnapshot, list: &m
             list.add("small_zone", text);
         }
     }
+
     let former = snapshot.chain.removed_stores().len();
     if former >= MANY_FORMER_MEMBERS {
         let text = format!(
@@ -76,6 +79,7 @@ fn describe_small_zone(snapshot: &LayoutSnapshot) -> Option<String> {
     if sizes.len() != usize::from(newest.spec().default_bucket.n_in(&me.region)) || largest < 2 * own {
         return None;
     }
+
     Some(format!(
         "this node's store is half full, and will fill before the others: each zone has a replica of every key, and \
          zone {} has {own} of the members while another has {largest}; add instances to that zone",
@@ -91,6 +95,7 @@ fn sharers_of_a_lost_member(snapshot: &LayoutSnapshot) -> u64 {
     let members: Vec<&Member> = newest.active_members().filter(is_neighbor).collect();
     let zones: BTreeSet<&str> = members.iter().map(|member| member.zone.as_str()).collect();
     let in_zone = members.iter().filter(|member| member.zone == me.zone).count();
+
     let stores = newest.spec().buckets.values().filter(|settings| !settings.kind().is_cache());
     let counts = stores.chain([&newest.spec().default_bucket]).map(|settings| usize::from(settings.n_in(&me.region)));
     // If every zone has a replica of each key, a member's data stays in its zone.
@@ -102,6 +107,7 @@ fn describe_closed(layout: &Layout) -> String {
     if layout.closes_all_stores() || layout.fleet().is_some_and(|fleet| !fleet.is_lost()) {
         return "all partitions of every store bucket".to_owned();
     }
+
     let usual = layout.closed_partitions(None);
     let stores = layout.spec().buckets.iter().filter(|(_, settings)| !settings.kind().is_cache());
     let counts = stores.map(|(bucket, _)| (bucket, layout.closed_partitions(Some(bucket))));
@@ -111,6 +117,7 @@ fn describe_closed(layout: &Layout) -> String {
         exceptions.truncate(MAX_NAMED_BUCKETS);
         exceptions.push("and others".to_owned());
     }
+
     let but = if exceptions.is_empty() { "" } else { ", but " };
     format!("{usual} of the {} partitions of each store bucket{but}{}", layout.grid().q(), exceptions.join(", "))
 }
@@ -119,6 +126,7 @@ fn describe_closed(layout: &Layout) -> String {
 pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) -> Result<(), Error> {
     fleet.survey().await;
     let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+
     let mut report = fleet.own_report();
     report.missing.retain(|store, _| snapshot.newest().member_by_store(*store).is_some());
     let missing: BTreeSet<_> = report.missing.keys().copied().collect();
@@ -126,6 +134,7 @@ pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) ->
     if missing.is_empty() || is_marked && report.has_majority || can_spare(snapshot.view(), &missing) {
         return Ok(());
     }
+
     let names: Vec<String> = missing.iter().map(|store| quoted(&snapshot.chain.name(*store))).collect();
     let advice = if report.missing.values().all(|absence| absence.is_gone) {
         "the fleet removes them after cluster.remove_after; retry then".to_owned()
@@ -140,6 +149,7 @@ pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) ->
              seeds' DNS records, or run `quorate layout {command} --accept-data-loss`"
         )
     };
+
     let detail = format!(
         "cannot accept a loss while members that do not answer are in the layout ({}); {advice}",
         names.join(", ")
@@ -149,11 +159,6 @@ pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) ->
 
 /// Gives the members a moment to finish a layout, because quorums count the removed members until then.
 pub(super) async fn wait_until_complete(node: &NodeState, version: u64) {
-    let clock = &node.env.clock;
-    let deadline = clock.now() + COMPLETION_WAIT;
-    while clock.now() < deadline
-        && node.layout_manager.snapshot().is_some_and(|current| current.chain.live_from() < version)
-    {
-        clock.sleep(POLL_INTERVAL).await;
-    }
+    let is_complete = || node.layout_manager.snapshot().is_none_or(|current| current.chain.live_from() >= version);
+    node.env.deadline_in(COMPLETION_WAIT).wait_until(node.layout_manager.changes(), is_complete).await;
 }

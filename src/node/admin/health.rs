@@ -59,9 +59,10 @@ impl HealthCheck<'_> {
                 format!("fault injection is active on this node: {}", view.line_with_disk(self.node.disk_fault()));
             list.add_with_command("faults", text, "quorate fault heal");
         }
+
         self.check_local_node(&mut list);
         if let Some(layout) = layout {
-            let me = self.node.replica.identity().store();
+            let me = self.node.store();
             for member in layout.members().iter().filter(|member| member.store != me) {
                 self.check_peer(member, &mut list);
             }
@@ -71,8 +72,13 @@ impl HealthCheck<'_> {
             self.check_archives(&mut list);
             list.0.extend(stranded::warnings(self.node, layout));
         }
+
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
             self.check_layout_changes(&snapshot, &mut list);
+            self.check_layout_voters(&snapshot, &mut list);
+            self.check_transfers(&snapshot, &mut list);
+            self.check_joins(&snapshot, &mut list);
+            self.check_ownership(&snapshot, &mut list);
             check_redundancy(&snapshot, &mut list);
             super::fleet::add_warnings(self.node, &snapshot, &mut list);
         }
@@ -93,6 +99,7 @@ impl HealthCheck<'_> {
                 let text = format!("the archive of {subject} has no restore point{since}; {cause}");
                 list.add_with_command("archive_behind", text, "quorate backup follow --help");
             }
+
             if report.omitted_keys > 0 {
                 let text = format!(
                     "the archive of {subject} cannot restore Redis collections above max_value, of which there are {}; \
@@ -127,17 +134,19 @@ impl HealthCheck<'_> {
         let is_up = |store| store == snapshot.me || up.is_up(store);
         let version = newest.version();
         let now = self.node.env.clock.wall();
+
         let mut slow = Vec::new();
         for (store, awaited) in view.pending_steps() {
             let Some(member) = newest.member_by_store(store).map(|index| newest.member(index)) else { continue };
             let since = self.layouts.state().blocking_since(store).unwrap_or(now);
             if is_up(store) {
                 let waited = Duration::from_millis(now.0.saturating_sub(since.0));
-                slow.extend(
-                    (waited >= SLOW_CHANGE_THRESHOLD).then(|| format!("{} ({})", member.name, awaited_name(awaited))),
-                );
+                if waited >= SLOW_CHANGE_THRESHOLD {
+                    slow.push(format!("{} ({})", member.name, awaited_name(awaited)));
+                }
                 continue;
             }
+
             let joins = snapshot.chain.live()[0].member_by_store(store).is_none();
             let name = &member.name;
             let (advice, command) = if self.node.fleet.is_some() {
@@ -156,11 +165,13 @@ impl HealthCheck<'_> {
             );
             list.add_with_command("change_waits", text, &command);
         }
+
         if !slow.is_empty() {
             let text =
                 format!("layout {version} has waited over a minute for members that are up: {}", slow.join(", "));
             list.add_with_command("change_is_slow", text, "quorate layout show");
         }
+
         if view.is_complete() && self.node.layout_manager.sync_ack_fence() > version {
             let text = format!(
                 "layout {} was proposed but not decided; it will be applied or discarded within 30 seconds once \
@@ -169,36 +180,53 @@ impl HealthCheck<'_> {
             );
             list.add_with_command("undecided", text, "quorate layout show");
         }
-        self.check_layout_voters(snapshot, list);
-        let last_error = self.node.transfers().map(|transfers| transfers.now()).and_then(|progress| progress.trouble);
-        if let Some(last_error) = last_error.filter(|_| !view.is_complete()) {
+    }
+
+    fn check_transfers(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        if let Some(last_error) = self.node.transfers().and_then(|transfers| transfers.now().trouble)
+            && !snapshot.view().is_complete()
+        {
             list.add(
                 "transfer_failed",
                 format!("a partition transfer to this node failed and will be retried: {last_error}"),
             );
         }
+    }
+
+    fn check_joins(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
         for (joiner, problem) in self.node.cluster_service.joiners().unreachable() {
             list.add("joiner_unreachable", format!("{} cannot join: {problem}", joiner.name));
         }
-        for store in
-            self.node.auto_layout().map(|auto_layout| auto_layout.members_needed_for_join()).unwrap_or_default()
-        {
-            let name = snapshot.chain.name(store);
-            let text =
-                format!("no node can join while {name} is down or cannot store data, because it would move data too");
-            list.add_with_command("not_taken_in", text, "quorate members");
+
+        if let Some(auto_layout) = self.node.auto_layout() {
+            for store in auto_layout.members_needed_for_join() {
+                let name = snapshot.chain.name(store);
+                let text = format!(
+                    "no node can join while {name} is down or cannot store data, because it would move data too"
+                );
+                list.add_with_command("not_taken_in", text, "quorate members");
+            }
+            for declined in auto_layout.declined_joins() {
+                list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
+            }
         }
-        for declined in self.node.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {
-            list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
-        }
+
         self.check_aborted_joins(snapshot, list);
-        if view.is_complete() && !self.node.auto_join.get() {
+    }
+
+    /// Warns of members without partitions, and of partitions without enough usable owners.
+    fn check_ownership(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        let newest = snapshot.newest();
+        let up = self.node.peers.up();
+        let is_up = |store| store == snapshot.me || up.is_up(store);
+        if snapshot.view().is_complete() && !self.node.auto_join.get() {
             let is_idle = |member: &&Member| member.weight > 0 && is_up(member.store) && !newest.is_owner(member.store);
             for member in newest.members().iter().filter(is_idle) {
                 let text = format!("{} is a member but owns no partitions; rebalance to give it a share", member.name);
                 list.add_with_command("owns_nothing", text, "quorate layout plan --rebalance");
             }
         }
+
         let health = self.node.replica.health();
         let mine = !health.is_read_only() && !health.disk_space().is_below_reserve() && health.unsynced().is_empty();
         // Heartbeats do not report which partitions a peer is recovering, so exclude it from all.
@@ -211,6 +239,7 @@ impl HealthCheck<'_> {
                     && up.get(store).is_some_and(|peer| !peer.flags().needs_recovery())
             }
         };
+
         for layout in snapshot.chain.live() {
             let short = unavailable_partitions(layout, counts);
             let down = if short.is_empty() { Vec::new() } else { unavailable_partitions(layout, is_up) };
@@ -261,9 +290,13 @@ impl HealthCheck<'_> {
                 members.filter(|member| filter(&member.store)).map(|member| member.name.as_str()).collect();
             names.join(", ")
         };
-        if let Some(missing) = MissingMajority::find(snapshot, &up).filter(|_| self.node.fleet.is_some()) {
+
+        if self.node.fleet.is_some()
+            && let Some(missing) = MissingMajority::find(snapshot, &up)
+        {
             return list.add_with_command("no_majority", missing.to_string(), "quorate members");
         }
+
         let deciders = snapshot.chain.voters();
         let stores = || deciders.iter().map(|(_, store)| store);
         let decide = stores().filter(|store| is_up(store)).count();
@@ -277,9 +310,11 @@ impl HealthCheck<'_> {
             list.add_with_command("no_majority", text, "quorate layout force --help");
             return;
         }
+
         if silent.is_empty() {
             return;
         }
+
         let mute = names(&|store| silent.contains(store));
         let down = names(&|store| !is_up(store));
         let forgot = format!("the data directory of {mute} was rolled back and may have lost votes on layout changes");
@@ -318,6 +353,7 @@ impl HealthCheck<'_> {
             JoinState::Waiting(reason) => list.add("waiting", format!("this node is not serving yet: {reason}")),
             JoinState::Refused(reason) => list.add("stays_out", format!("this node is not serving requests: {reason}")),
         }
+
         if self.node.is_draining() {
             let text = "this node is drained or shutting down; it rejects client requests until the drain is undone or \
                  it restarts";
@@ -326,6 +362,55 @@ impl HealthCheck<'_> {
         if self.node.peers.lacks_layout() {
             list.add("lacks_layout", LACKS_LAYOUT);
         }
+
+        self.check_disk(list);
+
+        let health = self.node.replica.health();
+        if self.node.join_state() == JoinState::Serving
+            && let Some(block_reason) = self.node.replica.identity().write_block_reason()
+        {
+            list.add("coordinates_nothing", format!("this node cannot coordinate writes: {block_reason}"));
+        }
+        if self.node.join_state() == JoinState::Serving && !self.node.peers.clock().now().is_right() {
+            let text = "the other members have not confirmed this node's clock, so it forwards or refuses requests that \
+                        involve an expiry; check the clocks, and start the members that are down; if those must stay \
+                        down, vouch for a right clock with `quorate confirm-clock --node NAME`";
+            list.add_with_command("clock_unconfirmed", text, "quorate doctor");
+        }
+
+        let unsynced = health.unsynced().len();
+        if unsynced > 0 {
+            let text = format!(
+                "{unsynced} partitions on this node do not serve reads until they have synced with all other owners"
+            );
+            list.add("syncing", text);
+        }
+
+        self.check_hints(list);
+
+        let quarantined = health.quarantined().len();
+        if quarantined > 0 {
+            let text = format!("{quarantined} keys could not be read and are being fetched from the other owners");
+            list.add("quarantined", text);
+        }
+
+        if let Some(scrub) = scrub_view(self.node)
+            && scrub.gaps > 0
+            && self.node.replica.file_damage().is_none()
+        {
+            let text = format!(
+                "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
+                 owners, but the disk is damaged; to rebuild this node, restart it on an empty disk with \
+                 node.membership.cluster_exists=true",
+                scrub.gaps
+            );
+            list.add_with_command("disk_damaged", text, "quorate workers -o json");
+        }
+
+        self.check_paused_workers(list);
+    }
+
+    fn check_disk(&self, list: &mut Warnings) {
         let health = self.node.replica.health();
         let damage = self.node.replica.file_damage();
         if let Some(detail) = damage {
@@ -335,6 +420,7 @@ impl HealthCheck<'_> {
             );
             list.add_with_command("disk_damaged", text, "quorate salvage --help");
         }
+
         if health.waits_for_space() {
             list.add("read_only", "this node is read-only because its disk is completely full; free up space");
         } else if health.is_read_only() && damage.is_some() {
@@ -345,7 +431,10 @@ impl HealthCheck<'_> {
                 "this node is read-only because a disk write failed; check the disk and restart the node",
             );
         }
-        if let Some((space, reserve)) = health.disk_space().space().filter(|_| health.disk_space().is_below_reserve()) {
+
+        if health.disk_space().is_below_reserve()
+            && let Some((space, reserve)) = health.disk_space().space()
+        {
             let mib = |bytes: u64| bytes >> 20;
             let text = if health.disk_space().is_memory() {
                 format!(
@@ -364,54 +453,19 @@ impl HealthCheck<'_> {
             };
             list.add("deletes_only", text);
         }
-        if let Some(block_reason) =
-            self.node.replica.identity().write_block_reason().filter(|_| self.node.join_state() == JoinState::Serving)
-        {
-            list.add("coordinates_nothing", format!("this node cannot coordinate writes: {block_reason}"));
-        }
-        if self.node.join_state() == JoinState::Serving && !self.node.peers.clock().now().is_right() {
-            let text = "the other members have not confirmed this node's clock, so it forwards or refuses requests that \
-                        involve an expiry; check the clocks, and start the members that are down; if those must stay \
-                        down, vouch for a right clock with `quorate confirm-clock --node NAME`";
-            list.add_with_command("clock_unconfirmed", text, "quorate doctor");
-        }
-        let unsynced = health.unsynced().len();
-        if unsynced > 0 {
-            let text = format!(
-                "{unsynced} partitions on this node do not serve reads until they have synced with all other owners"
-            );
-            list.add("syncing", text);
-        }
-        self.check_hints(list);
-        let quarantined = health.quarantined().len();
-        if quarantined > 0 {
-            let text = format!("{quarantined} keys could not be read and are being fetched from the other owners");
-            list.add("quarantined", text);
-        }
-        if let Some(scrub) = scrub_view(self.node).filter(|scrub| scrub.gaps > 0 && damage.is_none()) {
-            let text = format!(
-                "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
-                 owners, but the disk is damaged; to rebuild this node, restart it on an empty disk with \
-                 node.membership.cluster_exists=true",
-                scrub.gaps
-            );
-            list.add_with_command("disk_damaged", text, "quorate workers -o json");
-        }
+    }
+
+    fn check_paused_workers(&self, list: &mut Warnings) {
         for worker in self.node.worker_registry.all().into_iter().filter(Worker::is_paused) {
             let name = worker.name();
-            let waits = self
-                .node
-                .layout_manager
-                .snapshot()
-                .filter(|snapshot| name == "transfers" && !snapshot.view().is_complete());
-            let waits = match waits
-                .map(|snapshot| (snapshot.newest().version(), self.node.transfers().map(Transfers::missing)))
-            {
-                Some((version, missing)) => {
+            let waits = match self.node.layout_manager.snapshot() {
+                Some(snapshot) if name == "transfers" && !snapshot.view().is_complete() => {
+                    let version = snapshot.newest().version();
+                    let missing = self.node.transfers().map(Transfers::missing);
                     let partitions: BTreeSet<_> = missing.unwrap_or_default().into_values().flatten().collect();
                     format!("; layout {version} is waiting for it to transfer {} partitions", partitions.len())
                 }
-                None => String::new(),
+                _ => String::new(),
             };
             let text = format!("worker {name} is paused on this node until it is resumed or the node restarts{waits}");
             list.add_with_command("paused", text, &format!("quorate workers resume {name}"));
@@ -431,10 +485,13 @@ impl HealthCheck<'_> {
             );
             list.add_with_command("hints_unreadable", text, "quorate hints");
         }
-        let me = self.node.replica.identity().store();
-        let newest =
-            self.node.layout_manager.newest().filter(|newest| newest.leaving().any(|member| member.store == me));
-        let Some(newest) = newest.filter(|_| owed > 0) else { return };
+
+        let me = self.node.store();
+        let Some(newest) = self.node.layout_manager.newest() else { return };
+        if owed == 0 || newest.leaving().all(|member| member.store != me) {
+            return;
+        }
+
         let up = self.node.peers.up();
         let down = hints.targets().into_iter().filter(|(store, waiting)| waiting.owed > 0 && !up.is_up(*store));
         let down: Vec<&Member> =
@@ -442,6 +499,7 @@ impl HealthCheck<'_> {
         let own = newest.member_by_store(me).map_or("", |index| &*newest.member(index).name);
         let skip = |name: &str| format!("quorate layout skip {}", quoted(name));
         let refused = self.node.replica.refused_hints();
+
         let (advice, command) = match down.first() {
             _ if refused > 0 => {
                 let text = format!(
@@ -468,6 +526,7 @@ impl HealthCheck<'_> {
             }
             None => ("the handoff is in progress".to_owned(), "quorate hints".to_owned()),
         };
+
         let text = format!(
             "this node cannot leave until it has handed off hints for {owed} keys; {advice}. Skipping this node \
              loses the writes that exist only in these hints"
@@ -483,6 +542,7 @@ impl HealthCheck<'_> {
             let text = format!("{} at {} is down: {reason}", member.name, self.node.peers.address_of(member));
             list.add_with_command("member_down", text, "quorate members");
         }
+
         if up.lacks_layout(member.store) {
             let text = format!(
                 "{} serves no requests until it has fetched the newest layout; if this lasts, check its disk, and that it can connect to the other members",
@@ -490,6 +550,7 @@ impl HealthCheck<'_> {
             );
             list.add_with_command("lacks_layout", text, "quorate layout show");
         }
+
         let ours = self.node.peers.hello();
         let theirs = status.and_then(|status| status.hello.as_ref());
         if let Some((local, remote)) = theirs.and_then(|theirs| ours.other_defaults(theirs)) {
@@ -500,6 +561,7 @@ impl HealthCheck<'_> {
             );
             list.add("settings_differ", text);
         }
+
         if let Some(status) = status.filter(|status| status.up) {
             list.0.extend(theirs.and_then(|theirs| labels::warning(member, theirs)));
             self.check_peer_flags(&member.name, status, list);
@@ -517,6 +579,7 @@ impl HealthCheck<'_> {
             let text = format!("{name} is drained or shutting down and rejects client requests");
             list.add_with_command("draining", text, &undrain_command(name));
         }
+
         if read_only {
             let text = format!(
                 "{name} is read-only because a disk write failed; run `quorate status` against it for the remedy"
@@ -530,6 +593,7 @@ impl HealthCheck<'_> {
             };
             list.add("deletes_only", format!("{name} accepts no new values because {cause}"));
         }
+
         let settled = self.node.env.clock.now().since(status.since) >= STARTUP_GRACE;
         if settled && writes_blocked && !read_only && !draining {
             list.add(
@@ -551,7 +615,7 @@ impl HealthCheck<'_> {
     fn check_cluster(&self, layout: &Layout, list: &mut Warnings) {
         let config = &self.node.config;
         let seeds = &config.node.seeds;
-        let me = layout.member_by_store(self.node.replica.identity().store()).map(|index| layout.member(index));
+        let me = layout.member_by_store(self.node.store()).map(|index| layout.member(index));
         if let Some(me) = me
             && layout.members().len() > 1
             && self.node.may_bootstrap_alone()
@@ -559,6 +623,7 @@ impl HealthCheck<'_> {
             list.add("no_seeds", no_seeds_message(me));
         }
         list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));
+
         let n = layout.spec().default_bucket.n;
         let stay: Vec<&str> = layout.active_members().filter(|m| m.weight > 0).map(|m| m.region.as_str()).collect();
         let members = stay.len();
@@ -576,6 +641,7 @@ impl HealthCheck<'_> {
             );
             list.add("fewer_than_n", text);
         }
+
         let wide = |(bucket, settings): (&Bucket, &BucketSettings)| {
             let short = |region: &str| {
                 usize::from(settings.n_in(region)) > stay.iter().filter(|label| **label == region).count()
@@ -592,12 +658,17 @@ impl HealthCheck<'_> {
             let command = if self.node.fleet.is_some() { "" } else { "quorate layout plan --add NAME" };
             list.add_with_command("fewer_than_n", text, command);
         }
+
         list.0.extend(self.catalog.unsatisfiable_levels_warning(layout));
         if let Some(reason) = single_node_warning(layout, seeds) {
             list.add("alone", reason);
         }
+
         // A fleet's seed names can lead to an address that another fleet has reused.
-        for seed in self.node.gossiper.foreign_seeds().iter().filter(|_| self.node.fleet.is_none()) {
+        if self.node.fleet.is_some() {
+            return;
+        }
+        for seed in self.node.gossiper.foreign_seeds().iter() {
             let text = format!(
                 "seed {seed} belongs to another cluster, which shares no data with this node. If the seed is wrong, \
                  correct node.seeds. Otherwise choose the cluster to keep, export any data that you need from the \
@@ -629,6 +700,7 @@ fn check_redundancy(snapshot: &LayoutSnapshot, list: &mut Warnings) {
     };
     let lost: Vec<&str> = oldest.members().iter().filter(is_lost).map(|member| member.name.as_str()).collect();
     let replicas = |layout: &Layout| layout.spec().default_bucket.effective_n(layout);
+
     let cause = if !lost.is_empty() {
         format!("the replicas that {} stored are being rebuilt", lost.join(", "))
     } else if replicas(oldest) < replicas(newest) {
@@ -636,6 +708,7 @@ fn check_redundancy(snapshot: &LayoutSnapshot, list: &mut Warnings) {
     } else {
         return;
     };
+
     let text = format!(
         "redundancy is reduced: {cause}; stopping another node before layout {} is complete can make quorums fail",
         newest.version()

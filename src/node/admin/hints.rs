@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::dynamo::replica::TargetHintStats;
 use crate::kv::admin::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 use crate::kv::date;
 use crate::node::Node;
@@ -15,10 +16,10 @@ impl HintAdmin for Node {
         let stats = node.replica.hints();
         let metrics = &node.metrics.hints;
         let working = node.workers.get().map(|workers| workers.hints.now()).unwrap_or_default();
-        let target = |(store, waiting): (StoreId, crate::dynamo::replica::TargetHintStats)| {
+        let target = |(store, waiting): (StoreId, TargetHintStats)| {
             let replaying = working.get(&store).cloned().unwrap_or_default();
             HintTarget {
-                node: self.services().state.layout_manager.name(store),
+                node: node.layout_manager.name(store),
                 store: store.to_string(),
                 keys: waiting.keys,
                 bytes: waiting.bytes,
@@ -29,10 +30,11 @@ impl HintAdmin for Node {
                 error: replaying.trouble,
             }
         };
+
         let targets = stats.targets();
-        let sum = |select: fn(&crate::dynamo::replica::TargetHintStats) -> u64| targets.values().map(select).sum();
+        let sum = |select: fn(&TargetHintStats) -> u64| targets.values().map(select).sum();
         HintsView {
-            node: self.services().state.config.node.name.clone(),
+            node: node.config.node.name.clone(),
             keys: sum(|waiting| waiting.keys),
             bytes: sum(|waiting| waiting.bytes),
             owed: sum(|waiting| waiting.owed),
@@ -49,22 +51,17 @@ impl HintAdmin for Node {
     fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
         let until = until.unwrap_or_else(|| self.services().state.env.clock.wall());
         Box::pin(async move {
-            let left = crate::dynamo::repair::wait_for_hints(
-                &self.services().state.env,
-                &self.services().state.replica,
-                until,
-                timeout,
-            )
-            .await;
+            let node = &self.services().state;
+            let left = crate::dynamo::repair::wait_for_hints(&node.env, &node.replica, until, timeout).await;
             HintsWaited {
-                node: self.services().state.config.node.name.clone(),
+                node: node.config.node.name.clone(),
                 until,
                 done: left.is_empty(),
                 left: left
                     .into_iter()
-                    .map(|(store, keys)| HintsLeft { node: self.services().state.layout_manager.name(store), keys })
+                    .map(|(store, keys)| HintsLeft { node: node.layout_manager.name(store), keys })
                     .collect(),
-                dropped: self.services().state.metrics.hints.dropped(HintDropReason::TooOld).get(),
+                dropped: node.metrics.hints.dropped(HintDropReason::TooOld).get(),
             }
         })
     }

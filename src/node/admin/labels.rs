@@ -19,6 +19,7 @@ pub(super) fn check_moves(node: &NodeState, newest: &Layout, next: &Layout) -> R
         node.layout_manager.releases().of(newest, member.store).is_some_and(|release| release < REGION_FROM_LAYOUT)
     };
     let Some(Member { name, .. }) = newest.members().iter().filter(moves).find(is_older) else { return Ok(()) };
+
     let detail = format!(
         "{name} runs a release that cannot change its region, so its local reads would miss writes; upgrade it first"
     );
@@ -31,6 +32,7 @@ pub(super) fn warning(member: &Member, configured: &Hello) -> Option<HealthWarni
     let mut settings = Vec::new();
     let mut wanted = Vec::new();
     let mut command = "quorate layout plan".to_owned();
+
     for (label, actual, setting) in
         [("region", &member.region, &configured.region), ("zone", &member.zone, &configured.zone)]
     {
@@ -40,6 +42,7 @@ pub(super) fn warning(member: &Member, configured: &Hello) -> Option<HealthWarni
             command += &format!(" --{label} {}", quoted(&format!("{name}={setting}")));
         }
     }
+
     if settings.is_empty() {
         return None;
     }

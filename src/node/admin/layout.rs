@@ -88,6 +88,7 @@ impl LayoutAdminState {
         if self.previous_chain.as_ref().is_some_and(|previous| position(previous) > position(view.chain)) {
             return;
         }
+
         let is_first = self.history.is_empty();
         let last = self.history.back().map_or(0, |seen| seen.layout.version());
         for layout in view.chain.layouts().iter().filter(|layout| layout.version() > last) {
@@ -112,6 +113,7 @@ impl LayoutAdminState {
         while self.history.len() > MAX_HISTORY {
             self.history.pop_front();
         }
+
         let aborted = self.aborted_version(view.chain);
         for seen in self.history.iter_mut().filter(|seen| seen.final_stage.is_none()) {
             let version = seen.layout.version();
@@ -125,6 +127,7 @@ impl LayoutAdminState {
                 .then_some(current_stage);
         }
         self.previous_chain = Some(view.chain.clone());
+
         let version = view.chain.newest().version();
         let waits = view.pending_steps().into_iter().map(|(store, awaited)| {
             let since = match self.waiting.get(&store) {
@@ -251,6 +254,7 @@ impl LayoutOperations {
         let leave = stores.iter().map(ToString::to_string).collect();
         let plan = self.make_plan(PlanRequest { leave, ..PlanRequest::default() })?;
         let version = plan.next.version();
+
         // A region that is cut off must not keep the members of the others from leaving.
         let before = self.with_facts(&snapshot, |view, facts| operations::risks(view, facts, snapshot.newest())).thin;
         let is_elsewhere = |short: &ReplicaShortfall| {
@@ -259,6 +263,7 @@ impl LayoutOperations {
             before.iter().any(is_old) && !short.region.as_deref().is_some_and(is_home)
         };
         let force = plan.risks.thin.iter().all(is_elsewhere);
+
         self.propose(plan, CommitRequest { version, force, accept_data_loss: false }).await
     }
 
@@ -266,12 +271,13 @@ impl LayoutOperations {
         let fleet = self.node.fleet.as_ref().ok_or_else(not_a_fleet_error)?;
         self.serving_layouts()?;
         super::fleet::check_loss_is_acceptable(&self.node, fleet).await?;
+
         match fleet.accept_loss().await {
             Ok(layout) => {
                 super::fleet::wait_until_complete(&self.node, layout.version()).await;
                 Ok(change_started(&layout))
             }
-            Err(reason @ ProposeError::NotServing) => Err(Error::refused(ErrorCode::NotServing, reason.to_string())),
+            Err(reason @ ProposeError::NotServing) => Err(Error::not_serving(reason.to_string())),
             Err(reason) => Err(Error::new(ErrorCode::Undecided, Outcome::Unknown, reason.to_string())),
         }
     }
@@ -282,6 +288,7 @@ impl LayoutOperations {
         let version = plan.next.version();
         let idle = idle_members(&plan.next);
         let mut started = self.propose(plan, CommitRequest { version, force, accept_data_loss }).await?;
+
         if !idle.is_empty() && self.node.auto_join.get() {
             let named: Vec<String> = idle.iter().map(|name| quoted(name)).collect();
             started.warnings.push(format!(
@@ -339,15 +346,11 @@ impl LayoutOperations {
     }
 
     fn serving_layouts(&self) -> Result<Arc<LayoutSnapshot>, Error> {
-        let not_serving = |reason: String| {
-            Error::refused(ErrorCode::NotServing, format!("this node cannot change the layout: {reason}"))
-        };
+        let not_serving = |reason: &str| Error::not_serving(format!("this node cannot change the layout: {reason}"));
         match self.node.join_state() {
-            JoinState::Serving => {
-                self.node.layout_manager.snapshot().ok_or_else(|| not_serving("it is starting".into()))
-            }
-            JoinState::Starting => Err(not_serving("it is starting".into())),
-            JoinState::Waiting(reason) | JoinState::Refused(reason) => Err(not_serving(reason)),
+            JoinState::Serving => self.node.layout_manager.snapshot().ok_or_else(|| not_serving("it is starting")),
+            JoinState::Starting => Err(not_serving("it is starting")),
+            JoinState::Waiting(reason) | JoinState::Refused(reason) => Err(not_serving(&reason)),
         }
     }
 
@@ -375,6 +378,7 @@ impl LayoutOperations {
             let metadata = node.and_then(|node| gossip.of(node)).and_then(|metadata| metadata.head.as_ref());
             metadata.map_or(0, |head| head.version)
         };
+
         let doubtful = |store: StoreId| {
             if store == snapshot.me {
                 !self.node.replica.health().unsynced().is_empty()
@@ -385,6 +389,7 @@ impl LayoutOperations {
         let members = snapshot.newest().members().iter().map(|member| member.store);
         let unsynced: BTreeSet<StoreId> = members.filter(|store| doubtful(*store)).collect();
         let silent = self.ineligible_voters(snapshot);
+
         let facts = PlanInputs {
             candidates: &candidates,
             up: &|store| up.is_up(store),
@@ -406,6 +411,7 @@ impl LayoutOperations {
         if snapshot.newest().members().iter().any(|member| just_gone(member.store)) {
             return BTreeSet::new();
         }
+
         let is_silent = |store: &StoreId| {
             if *store == snapshot.me {
                 self.node.layout_manager.is_voting_suspended()
@@ -443,6 +449,7 @@ impl LayoutOperations {
         plan.next =
             prepare_layout(&self.node.layout_manager, self.node.cluster_service.joiners(), &snapshot, plan.next)
                 .map_err(|reason| refused(&reason.into()))?;
+
         if !is_abort {
             super::labels::check_moves(&self.node, snapshot.newest(), &plan.next)?;
         }
@@ -452,12 +459,14 @@ impl LayoutOperations {
 
     async fn propose(&self, plan: Plan, request: CommitRequest) -> Result<LayoutChangeStarted, Error> {
         let snapshot = self.serving_layouts()?;
+
         // This may be a retry of a commit whose response was lost, and automatic layouts may have followed it.
         let is_decided = snapshot.chain.get(plan.next.version()) == Some(&plan.next)
             || self.state().history.iter().any(|seen| seen.layout == plan.next);
         if is_decided && request.version == plan.next.version() {
             return Ok(change_started(&plan.next));
         }
+
         self.with_facts(&snapshot, |view, facts| committable(view, facts, &plan, request))?;
         let next = plan.next;
         match self.node.layout_manager.propose(next.clone(), PROPOSAL_TIMEOUT).await {
@@ -472,7 +481,7 @@ impl LayoutOperations {
                 Err(conflict(&newest, &next))
             }
             Err(ProposeError::NotNow(reason)) => Err(refused(&reason.into())),
-            Err(reason @ ProposeError::NotServing) => Err(Error::refused(ErrorCode::NotServing, reason.to_string())),
+            Err(reason @ ProposeError::NotServing) => Err(Error::not_serving(reason.to_string())),
             Err(reason) => Err(undecided(&next, &reason.to_string())),
         }
     }
@@ -491,6 +500,7 @@ impl LayoutOperations {
         if loses.is_empty() || consent.accept_data_loss {
             return Vec::new();
         }
+
         let text = |short: &ReplicaShortfall| {
             format!(
                 "acknowledged writes may be lost: {short}; the previous change had progressed further than this \
@@ -510,15 +520,18 @@ impl LayoutOperations {
                 .and_then(|plan| plan.risks.allow_force(consent).map(|()| plan))
         });
         let next = plan.map_err(|reason| refused(&reason))?.next;
+
         if snapshot.chain.voters().iter().all(|(_, store)| next.member_by_store(*store).is_none()) {
             let detail = "cannot force a layout without any voting member: this node has not finished joining, and \
                           may only be cut off from them; check the network, or restore a backup if all are lost";
             return Err(Error::refused(ErrorCode::LayoutRefused, detail));
         }
+
         warn!(
             version = next.version(), hash = %next.hash(), gone = ?request.gone,
             "layout FORCED without consensus; data stored only on the removed members is lost"
         );
+
         let mut chain = (*snapshot.chain).clone();
         let conflicts = |reason: String| Error::refused(ErrorCode::LayoutConflict, reason);
         chain.push(next.clone()).map_err(|reason| conflicts(reason.to_string()))?;
@@ -534,6 +547,7 @@ impl LayoutOperations {
             let is_counted = self.node.replica.visit_sizes(partition, |_, size| bytes += size.bytes);
             is_counted.then_some(bytes)
         };
+
         let newest = snapshot.newest();
         let owned = newest.grid().partitions().filter(|at| partition_owners(newest, *at).contains(&snapshot.me));
         let sizes: Vec<u64> = owned.filter_map(bytes_of).collect();

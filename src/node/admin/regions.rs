@@ -15,7 +15,7 @@ pub(super) fn summarize_regions(node: &NodeState) -> RegionsView {
     }
     let regions = regions.iter().map(|(name, members)| summarize_region(node, name, members)).collect();
     let config = &node.config.node;
-    let region = layout.as_ref().and_then(|layout| layout.region_of(node.replica.identity().store()));
+    let region = layout.as_ref().and_then(|layout| layout.region_of(node.store()));
     RegionsView { node: config.name.clone(), region: region.unwrap_or(&config.region).to_owned(), regions }
 }
 
@@ -25,6 +25,7 @@ fn summarize_region(node: &NodeState, name: &str, members: &[StoreId]) -> Region
     let mut round_trips: Vec<_> = up.iter().filter_map(|store| peers.round_trip(*store)).collect();
     round_trips.sort_unstable();
     let hints: Vec<_> = members.iter().filter_map(|store| node.replica.hints().waiting(*store)).collect();
+
     RegionView {
         name: name.to_owned(),
         state: Reachability::of(up.len(), members.len()),

@@ -73,7 +73,7 @@ impl RepairOperations {
 
     fn begin(self: &Arc<Self>, request: RepairRequest) -> Result<RepairBegun, Error> {
         let workers = self.node.workers.get();
-        let workers = workers.ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is not serving yet"))?;
+        let workers = workers.ok_or_else(|| Error::not_serving("this node is not serving yet"))?;
         let scope = self.repair_scope(&request)?;
         if self.is_anti_entropy_paused() {
             let detail = format!(
@@ -82,6 +82,7 @@ impl RepairOperations {
             );
             return Err(Error::refused(ErrorCode::Paused, detail));
         }
+
         let total = match workers.anti_entropy.pairs(&scope) {
             Some(pairs) => pairs,
             // The layout change may be blocked on exactly this unrecoverable data.
@@ -91,6 +92,7 @@ impl RepairOperations {
                 return Err(Error::refused(ErrorCode::LayoutRefused, detail));
             }
         };
+
         let node = &self.node;
         let operation = Arc::new(RepairOperation {
             id: format!("{REPAIR_ID}{:016x}", node.env.entropy.u64()),
@@ -99,21 +101,24 @@ impl RepairOperations {
             began: node.env.clock.now(),
             state: Mutex::default(),
         });
+
         {
             let mut repairs = self.history.lock();
             let running = repairs.iter().filter(|repair| repair.state().outcome.is_none()).count();
             if running >= MAX_CONCURRENT {
                 let detail = format!("{running} repairs are already running on this node; wait for one to finish");
-                return Err(Error::refused(ErrorCode::Overloaded, detail));
+                return Err(Error::overloaded(detail));
             }
-            if repairs.len() >= MAX_HISTORY {
-                let oldest = repairs.iter().position(|repair| repair.state().outcome.is_some());
-                oldest.map(|oldest| repairs.remove(oldest));
+            if repairs.len() >= MAX_HISTORY
+                && let Some(oldest) = repairs.iter().position(|repair| repair.state().outcome.is_some())
+            {
+                repairs.remove(oldest);
             }
             repairs.push_back(Arc::clone(&operation));
         }
+
         let id = operation.id.clone();
-        let give_up = scope.partition.filter(|_| request.accept_data_loss);
+        let give_up = if request.accept_data_loss { scope.partition } else { None };
         node.env.tasks.spawn(Arc::clone(self).run_repair(operation, scope, give_up));
         Ok(RepairBegun { id, node: node.config.node.name.clone() })
     }
@@ -125,15 +130,16 @@ impl RepairOperations {
 
     fn repair_scope(&self, request: &RepairRequest) -> Result<Scope, Error> {
         let RepairRequest { bucket, partition, dry_run, once, accept_data_loss } = request.clone();
-        let bad = |detail: String| Error::refused(ErrorCode::BadParameter, detail);
-        let bucket = bucket.map(|name| Bucket::new(&name).map_err(|error| bad(format!("bucket: {error}"))));
+        let bucket =
+            bucket.map(|name| Bucket::new(&name).map_err(|error| Error::bad_parameter(format!("bucket: {error}"))));
         let q = self.node.config.cluster.partitions;
         if let Some(partition) = partition.filter(|partition| *partition >= q) {
-            return Err(bad(format!("partition must be 0 to {}, got {partition}", q - 1)));
+            return Err(Error::bad_parameter(format!("partition must be 0 to {}, got {partition}", q - 1)));
         }
+
         if accept_data_loss && (partition.is_none() || dry_run || bucket.is_some()) {
             let detail = "accept_data_loss requires a partition and cannot be combined with dry_run or bucket";
-            return Err(bad(detail.to_owned()));
+            return Err(Error::bad_parameter(detail));
         }
         Ok(Scope { bucket: bucket.transpose()?, partition: partition.map(PartitionId), dry_run, once })
     }
@@ -146,12 +152,14 @@ impl RepairOperations {
             (abandoned, left) = self.discard_unrecoverable_keys(workers, partition).await;
             operation.state().given_up = abandoned;
         }
+
         let on_progress = |done: &Repaired| operation.state().done = *done;
         let (done, reason) = match workers.anti_entropy.pairs(&scope) {
             // Anti-entropy does not run during a layout change.
             None if give_up.is_some() => (Repaired::default(), None),
             _ => workers.anti_entropy.repair_with_progress(&scope, &on_progress).await,
         };
+
         let mut state = operation.state();
         state.done = done;
         let unfinished = || {
@@ -173,43 +181,46 @@ impl RepairOperations {
     async fn discard_unrecoverable_keys(&self, workers: &Workers, partition: PartitionId) -> (u64, Option<String>) {
         let Workers { recovery, .. } = workers;
         let node = &self.node;
-        let clock = &node.env.clock;
+
         let before = recovery.given_up.load(Ordering::Relaxed);
-        let began = clock.wall();
+        let began = node.env.clock.wall();
         let accepted = recovery.accept_loss(partition);
         let worker = node.worker_registry.named("mending");
         worker.iter().for_each(Worker::run);
-        let until = clock.now() + DISCARD_TIMEOUT;
+
         let health = node.replica.health();
         let left = || health.quarantined().iter().filter(|(at, _)| *at == partition).count();
         let unsynced = || !health.is_synced(partition);
         let paused = || worker.as_ref().is_some_and(Worker::is_paused);
-        while (left() > 0 || unsynced()) && clock.now() < until && !paused() {
-            clock.sleep(POLL_INTERVAL).await;
-        }
+        let has_ended = || left() == 0 && !unsynced() || paused();
+        node.env.deadline_in(DISCARD_TIMEOUT).wait_until(POLL_INTERVAL, has_ended).await;
         let left = left();
         let unsynced = unsynced();
         drop(accepted);
-        let error = || worker.as_ref().and_then(|worker| worker.log().error).filter(|(_, at)| *at >= began);
-        let reason = (left > 0 || unsynced).then(|| {
-            if paused() {
-                let node = &node.config.node.name;
-                format!(
-                    "the recovery worker is paused on {node}; run `quorate workers resume mending`, then run \
+
+        let given_up = recovery.given_up.load(Ordering::Relaxed) - before;
+        if left == 0 && !unsynced {
+            return (given_up, None);
+        }
+
+        let reason = if paused() {
+            let node = &node.config.node.name;
+            format!(
+                "the recovery worker is paused on {node}; run `quorate workers resume mending`, then run \
                      the repair again"
-                )
-            } else {
-                error().map_or_else(
-                    || "not all other owners have been queried yet; run the repair again".to_owned(),
-                    |(reason, _)| format!("{reason}; fix that, then run the repair again"),
-                )
-            }
-        });
-        let reason = reason.map(|reason| match left {
+            )
+        } else if let Some((error, at)) = worker.as_ref().and_then(|worker| worker.log().error)
+            && at >= began
+        {
+            format!("{error}; fix that, then run the repair again")
+        } else {
+            "not all other owners have been queried yet; run the repair again".to_owned()
+        };
+        let reason = match left {
             0 => format!("partition {partition} is not synced yet: {reason}"),
             left => format!("{left} keys of partition {partition} still cannot be read: {reason}"),
-        });
-        (recovery.given_up.load(Ordering::Relaxed) - before, reason)
+        };
+        (given_up, Some(reason))
     }
 
     fn is_anti_entropy_paused(&self) -> bool {
@@ -231,6 +242,7 @@ impl RepairOperations {
             None => paused
                 .then(|| "anti-entropy is paused on this node; the repair continues when it is resumed".to_owned()),
         };
+
         let running = self.node.env.clock.now().since(operation.began).as_secs_f64();
         let eta = running * total.saturating_sub(compared) as f64 / compared as f64;
         OperationView {

@@ -144,9 +144,10 @@ impl SnapshotOperations {
         let node = &self.node;
         if node.fleet.is_some() {
             let detail = "a fleet keeps its data only in memory, so it has no snapshots or backups; save each bucket with `quorate export`";
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         let snapshots = self.snapshot_runner()?;
+
         // The name becomes a directory name, so avoid colons.
         let now = || date::rfc3339(node.env.clock.wall()).replace(':', "-");
         let name = request.name.unwrap_or_else(now);
@@ -155,21 +156,23 @@ impl SnapshotOperations {
                 "a snapshot name must be 1 to {NAME_MAX} letters, digits, '.', '_' or '-' and must not start \
                  with '.', got {name:?}"
             );
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
+
         let id = format!("{SNAPSHOT_ID}{:016x}", node.env.entropy.u64());
         let operation = Arc::new(SnapshotOperation { id, name, ..SnapshotOperation::default() });
         {
             let mut history = self.history.lock();
             if let Some(other) = history.iter().find(|other| other.state().outcome.is_none()) {
                 let detail = format!("snapshot {} is in progress on this node; wait for it to finish", other.name);
-                return Err(Error::refused(ErrorCode::Overloaded, detail));
+                return Err(Error::overloaded(detail));
             }
             if history.len() >= MAX_HISTORY {
                 history.pop_front();
             }
             history.push_back(Arc::clone(&operation));
         }
+
         let id = operation.id.clone();
         let name = operation.name.clone();
         node.env.tasks.spawn(async move {
@@ -188,7 +191,7 @@ impl SnapshotOperations {
 
     async fn list(&self) -> Result<SnapshotsView, Error> {
         let kept = self.snapshot_runner()?.list().await;
-        let kept = kept.map_err(|reason| Error::refused(ErrorCode::NotServing, reason))?;
+        let kept = kept.map_err(Error::not_serving)?;
         Ok(SnapshotsView {
             node: self.node.config.node.name.clone(),
             snapshots: kept.snapshots.iter().map(|(manifest, holders)| view(manifest, holders)).collect(),
@@ -204,10 +207,12 @@ impl SnapshotOperations {
             operation.cancel.cancel();
             operation.ended.cancelled().await;
         }
+
         let before = self.list().await?;
         if !before.snapshots.iter().any(|snapshot| snapshot.name == name) {
             return if running.is_some() { Ok(before) } else { Err(unknown_snapshot(&name)) };
         }
+
         self.snapshot_runner()?.remove(&name).await.map_err(|reason| {
             let detail =
                 format!("the snapshot was not removed from all members: {reason}; retry when they are available");
@@ -218,7 +223,7 @@ impl SnapshotOperations {
 
     fn snapshot_runner(&self) -> Result<Snapshots, Error> {
         let workers = self.node.workers.get();
-        let workers = workers.ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is not serving yet"))?;
+        let workers = workers.ok_or_else(|| Error::not_serving("this node is not serving yet"))?;
         Ok(workers.snapshots.clone())
     }
 }

@@ -5,23 +5,25 @@ use std::collections::BTreeMap;
 use crate::dynamo::repair::GcBacklog;
 use crate::kv::admin::{GcBlocker, TombstoneAdmin, TombstonesView};
 use crate::node::Node;
+use crate::node::lifecycle::workers::Workers;
 use crate::protocol::types::StoreId;
 
 impl TombstoneAdmin for Node {
     fn tombstones_view(&self) -> TombstonesView {
-        let metrics = &self.services().state.metrics.collect;
-        let node = self.services().state.config.node.name.clone();
-        let services = self.services();
-        let Some(reaper) = services.state.workers.get().map(|workers| &workers.reaper) else {
+        let state = &self.services().state;
+        let metrics = &state.metrics.collect;
+        let node = state.config.node.name.clone();
+        let Some(Workers { reaper, .. }) = state.workers.get() else {
             return TombstonesView { node, ..TombstonesView::default() };
         };
+
         let waits = reaper.backlog();
         let sum = |select: fn(&GcBacklog) -> u64| waits.values().map(select).sum();
         let mut holders: BTreeMap<StoreId, GcBlocker> = BTreeMap::new();
         for one in waits.values() {
             let Some(held_up) = &one.held_up else { continue };
             let holder = holders.entry(held_up.by).or_insert_with(|| GcBlocker {
-                node: self.services().state.layout_manager.name(held_up.by),
+                node: state.layout_manager.name(held_up.by),
                 store: held_up.by.to_string(),
                 why: held_up.why.clone(),
                 ..GcBlocker::default()
@@ -29,6 +31,7 @@ impl TombstoneAdmin for Node {
             holder.partitions += 1;
             holder.waiting += one.deletions;
         }
+
         TombstonesView {
             node,
             waiting: sum(|waits| waits.deletions),

@@ -31,28 +31,29 @@ impl NodeView for Node {
     }
 
     fn status(&self) -> Status {
-        let layout = self.services().state.layout_manager.newest();
-        let members = layout.as_ref().map_or_else(Vec::new, |layout| self.services().state.inspector.members(layout));
-        let attention = health_warnings(&self.services(), layout.as_ref());
+        let services = self.services();
+        let node = &services.state;
+        let layout = node.layout_manager.newest();
+        let members = layout.as_ref().map_or_else(Vec::new, |layout| node.inspector.members(layout));
+        let attention = health_warnings(&services, layout.as_ref());
         let hinted = |(store, waiting): (StoreId, TargetHintStats)| HintsLeft {
-            node: self.services().state.layout_manager.name(store),
+            node: node.layout_manager.name(store),
             keys: waiting.keys,
         };
-        let health = match self.services().state.join_state() {
-            _ if self.services().state.is_draining() => "not_serving",
-            JoinState::Serving => health_while_serving(&attention),
-            _ => "not_serving",
-        };
+
+        let is_serving = node.join_state() == JoinState::Serving && !node.is_draining();
+        let health = if is_serving { health_while_serving(&attention) } else { "not_serving" };
+
         Status {
-            node: self.services().state.config.node.name.clone(),
+            node: node.config.node.name.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: layout.as_ref().map(|layout| layout.cluster().to_string()),
             layout: layout.as_ref().map_or(0, |layout| layout.version()),
-            change: self.services().layouts.last_change(),
+            change: services.layouts.last_change(),
             health: health.into(),
             members,
             attention,
-            hints: self.services().state.replica.hints().targets().into_iter().map(hinted).collect(),
+            hints: node.replica.hints().targets().into_iter().map(hinted).collect(),
         }
     }
 

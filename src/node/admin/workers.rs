@@ -19,19 +19,17 @@ impl WorkerAdmin for Node {
     }
 
     fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
-        let worker = self
-            .services()
-            .state
-            .worker_registry
-            .named(name)
-            .ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
+        let node = &self.services().state;
+        let worker = node.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
+
         info!(worker = name, told = command.as_str(), "received a worker control command");
         match command {
             WorkerCommand::Pause => worker.pause(),
             WorkerCommand::Resume => worker.resume(),
             WorkerCommand::Run => worker.run(),
         }
-        self.services().state.publish_heartbeat_flags();
+
+        node.publish_heartbeat_flags();
         Ok(view(&worker))
     }
 }

@@ -183,10 +183,12 @@ pub(crate) async fn ensure_settings(
         }
         Ok(BucketDetails::new(node, node.bucket(bucket)?))
     };
+
     let read_confirmed = || async {
         node.confirm_settings(CONFIRM_TIMEOUT).await?;
         read().await
     };
+
     let write = |settings, guard| async move {
         node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
     };

@@ -1,15 +1,11 @@
 //! The checks before a bucket becomes a cache, or a cache's settings change.
 
 use crate::features::cache::{Source, check_origin, parse_settings};
+use crate::kv::Error;
 use crate::kv::admin::{BucketSpec, CacheSettings};
-use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
-
-fn invalid(detail: String) -> Error {
-    Error::refused(ErrorCode::BadParameter, detail)
-}
 
 /// Validates the cache settings in `spec` against the cluster. Returns `None` for a store bucket.
 pub(super) async fn check_cache_spec(
@@ -24,24 +20,26 @@ pub(super) async fn check_cache_spec(
         // The layout change reports that the role is fixed.
         return Ok(None);
     }
+
     let Some(settings) = parse_settings(spec, role)? else { return Ok(None) };
     if let Some(template) = &settings.origin {
         check_origin(template, &node.options.load().cache.allowed_origins)?;
     }
     if let Some(name) = &settings.backing {
-        let backing = Bucket::new(name).map_err(|error| invalid(format!("backing: {error}")))?;
+        let backing = Bucket::new(name).map_err(|error| Error::bad_parameter(format!("backing: {error}")))?;
         if backing == *bucket || !layout.settings(&backing).kind().can_back_cache() {
-            return Err(invalid(format!(
+            return Err(Error::bad_parameter(format!(
                 "backing must be a store bucket with mode siblings or lww, and {backing} is not"
             )));
         }
     }
+
     match node.cache.bucket(bucket) {
         None => check_new_cache(node, bucket, layout).await?,
         // While a change spread, some nodes would acknowledge writes without storing them.
         Some(existing) if existing.source != Source::Unknown && existing.settings.backing != settings.backing => {
             let backing = existing.settings.backing.as_deref().unwrap_or("none");
-            return Err(invalid(format!(
+            return Err(Error::bad_parameter(format!(
                 "cannot change the backing bucket of cache {bucket} (currently {backing}); delete the cache first"
             )));
         }
@@ -52,7 +50,9 @@ pub(super) async fn check_cache_spec(
 
 async fn check_new_cache(node: &NodeState, bucket: &Bucket, layout: &Layout) -> Result<(), Error> {
     if let Some(cache) = node.cache.cache_of(bucket) {
-        return Err(invalid(format!("{bucket} cannot become a cache, because it is the backing bucket of {cache}")));
+        return Err(Error::bad_parameter(format!(
+            "{bucket} cannot become a cache, because it is the backing bucket of {cache}"
+        )));
     }
     node.cache.check_members(layout).await
 }

@@ -80,6 +80,7 @@ impl Catalog {
         let replies = names::of_members(&self.node, &layout, timeout).await;
         let mut names: BTreeSet<String> = self.configured()?.buckets.into_iter().map(|view| view.bucket).collect();
         names.extend(layout.indexes().iter().map(|index| index.bucket.to_string()));
+
         let mut incomplete = Vec::new();
         for (member, reply) in layout.members().iter().zip(replies) {
             names.extend(reply.names);
@@ -87,6 +88,7 @@ impl Catalog {
                 incomplete.push(member.name.clone());
             }
         }
+
         let buckets = names.iter().filter_map(|name| Bucket::new(name).ok()).map(|bucket| self.bucket_view(&bucket));
         Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, incomplete, ..BucketList::default() })
     }
@@ -114,6 +116,7 @@ impl Catalog {
         let has_same_table = |id| gossip.of(id).is_some_and(|it| it.buckets == Some(node.buckets.hash()));
         // Without a majority, this node may be the one that is behind.
         let has_majority = node.buckets.is_majority_up();
+
         let mut names = blocking_members(snapshot);
         for member in newest.members() {
             let ack = snapshot.trackers.of(member.store).ack;
@@ -150,6 +153,7 @@ impl Catalog {
         let beyond: Vec<_> = layout.spec().buckets.iter().filter_map(beyond).collect();
         let (bucket, levels, kept) = beyond.first()?;
         let (name, level) = levels.first()?;
+
         let others =
             if beyond.len() > 1 { format!("; {} more buckets are affected", beyond.len() - 1) } else { String::new() };
         let text = format!(

@@ -19,7 +19,7 @@ use crate::dynamo::cluster::{
     EarlierTwin, ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError,
 };
 use crate::features::cache::parse_settings;
-use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
+use crate::kv::admin::{BucketRules, BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::Bug;
@@ -69,29 +69,32 @@ impl BucketChanges {
         check: Option<&EmptinessCheck<'_>>,
         make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
     ) -> Result<Option<Layout>, Error> {
-        let clock = &self.node.env.clock;
+        let deadline = self.node.env.deadline(deadline);
         let layout_manager = &self.node.layout_manager;
-        let left = || deadline.since(clock.now());
-        let overtake_at = clock.now() + (left() / 2).min(OVERTAKE_AFTER);
+        let overtake_at = self.node.env.deadline_in((deadline.left() / 2).min(OVERTAKE_AFTER));
+        let clock = &self.node.env.clock;
         let mut turn = None;
         loop {
             let snapshot = layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
             let Some(next) = make(snapshot.newest())? else { return Ok(None) };
-            if clock.now() < overtake_at && self.is_change_progressing() {
+            if !overtake_at.has_passed() && self.is_change_progressing() {
                 clock.sleep(POLL_INTERVAL).await;
                 continue;
             }
+
             let check = check.filter(|check| check.is_needed(&snapshot, &next));
             let proposed = match (classify_successor(&snapshot.chain, snapshot.view().is_complete(), &next), check) {
                 (Err(reason), _) => Err(ProposeError::NotNow(reason)),
-                (Ok(_), None) => layout_manager.propose_with(next, twin, left()).await,
+                (Ok(_), None) => layout_manager.propose_with(next, twin, deadline.left()).await,
                 (Ok(_), Some(_)) if turn.is_none() => {
-                    turn = Some(self.node.env.timeout(left(), self.checking.lock()).await.map_err(|_| busy_error())?);
+                    turn = Some(
+                        self.node.env.timeout(deadline.left(), self.checking.lock()).await.map_err(|_| busy_error())?,
+                    );
                     continue;
                 }
                 (Ok(_), Some(check)) => match Box::pin(check.run(&snapshot, next)).await? {
-                    Checked::Passed(next) => layout_manager.propose_with(next, twin, left()).await,
-                    Checked::Again(error) if left() <= RECHECK_DELAY => return Err(error),
+                    Checked::Passed(next) => layout_manager.propose_with(next, twin, deadline.left()).await,
+                    Checked::Again(error) if deadline.left() <= RECHECK_DELAY => return Err(error),
                     Checked::Again(_) => {
                         turn = None;
                         clock.sleep(RECHECK_DELAY).await;
@@ -99,9 +102,10 @@ impl BucketChanges {
                     }
                 },
             };
+
             match proposed {
                 Ok(ProposalOutcome::Won { layout, .. }) => return Ok(Some(layout)),
-                Ok(ProposalOutcome::Conflict { .. }) if !left().is_zero() => {}
+                Ok(ProposalOutcome::Conflict { .. }) if !deadline.has_passed() => {}
                 Ok(ProposalOutcome::Conflict { winner }) => {
                     let detail =
                         format!("a concurrent change was accepted as layout {}; retry the request", winner.version());
@@ -112,7 +116,7 @@ impl BucketChanges {
                     SuccessorError::Unfinished { .. }
                     | SuccessorError::NothingToAbort { .. }
                     | SuccessorError::Chain(_),
-                )) if left() > POLL_INTERVAL => {
+                )) if deadline.left() > POLL_INTERVAL => {
                     clock.sleep(POLL_INTERVAL).await;
                 }
                 Err(ProposeError::NotNow(reason)) => {
@@ -124,7 +128,7 @@ impl BucketChanges {
                     return Err(Error::refused(ErrorCode::LayoutRefused, detail));
                 }
                 Err(ProposeError::NotServing) => {
-                    return Err(Error::refused(ErrorCode::NotServing, ProposeError::NotServing.to_string()));
+                    return Err(Error::not_serving(ProposeError::NotServing.to_string()));
                 }
                 Err(undecided) => {
                     let detail =
@@ -145,23 +149,17 @@ impl BucketChanges {
 
     /// Waits until all members with a working disk use the newest layout, or until the deadline.
     pub(super) async fn wait_for_layout_acks(&self, deadline: Mono) {
-        let clock = &self.node.env.clock;
-        let layout_manager = &self.node.layout_manager;
-        let peers = &self.node.peers;
-        let mut version = None;
-        while clock.now() < deadline {
-            let Some(snapshot) = layout_manager.snapshot() else { return };
-            let up = peers.up();
-            let version = *version.get_or_insert(snapshot.newest().version());
+        let Some(version) = self.node.layout_manager.newest().map(|layout| layout.version()) else { return };
+        let have_all_acked = || {
+            let Some(snapshot) = self.node.layout_manager.snapshot() else { return true };
+            let up = self.node.peers.up();
             let is_behind = |store| {
                 let can_ack = store == snapshot.me || up.has_working_disk(store) && up.accepts_writes(store, false);
                 can_ack && snapshot.trackers.of(store).ack < version
             };
-            if !snapshot.newest().members().iter().any(|member| is_behind(member.store)) {
-                return;
-            }
-            clock.sleep(POLL_INTERVAL).await;
-        }
+            !snapshot.newest().members().iter().any(|member| is_behind(member.store))
+        };
+        self.node.env.deadline(deadline).wait_until(POLL_INTERVAL, have_all_acked).await;
     }
 
     /// Returns whether applying `spec` would leave the bucket's settings on this node as they are.
@@ -189,6 +187,7 @@ impl BucketChanges {
         if guard.matches.as_deref() == Some("*") {
             self.check_repeat(&bucket, &spec, deadline).await?;
         }
+
         let mut attempt = Attempt::First;
         loop {
             match self.try_settings(&bucket, &spec, &guard, attempt, deadline).await {
@@ -229,82 +228,52 @@ impl BucketChanges {
         attempt: Attempt,
         deadline: Mono,
     ) -> Result<Option<(BucketView, bool)>, Error> {
-        let left = || deadline.since(self.node.env.clock.now());
-        self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
+        let node = &*self.node;
+        let left = || node.env.deadline(deadline).left();
+        let read_settings =
+            || async { node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset)) };
+        read_settings().await?;
+
         // Layout consensus does not protect the gossiped settings, and two creations can propose the same layout.
         let mut lease = None;
         if guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*") {
-            lease = Some(self.leases.take(&self.node.newest_layout()?, bucket, deadline).await?);
-            self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
+            lease = Some(self.leases.take(&node.newest_layout()?, bucket, deadline).await?);
+            read_settings().await?;
         }
-        let before = self.node.newest_layout()?;
+
+        let before = node.newest_layout()?;
         let created = !before.settings(bucket).is_configured();
-        let own = self.node.buckets.settings(bucket, before.settings(bucket).gossip_id());
+        let own = node.buckets.settings(bucket, before.settings(bucket).gossip_id());
         let names_state = lease.is_some();
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
-        let cache = Box::pin(check_cache_spec(&self.node, bucket, spec, &before)).await?;
-        Box::pin(check_special_mode(&self.node, bucket, spec, &before, left())).await?;
-        guard_rails::check_members(&self.node, bucket, spec, &before, left()).await?;
-        grouping::check_members(&self.node, bucket, spec, &before, left()).await?;
-        let emptiness = EmptinessCheck::new(&self.node, bucket, spec.ignore_unreachable == Some(true), deadline);
-        let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), |newest| {
-            let current = newest.settings(bucket);
-            guard.check(bucket, self.catalog.bucket_etag(bucket, current).as_deref(), true)?;
-            let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
-            let next = set_with_kind(newest, bucket, &wanted, spec.kind(current)?, spec.changes)
-                .map_err(|error| bucket_error(&error))?;
-            let after = next.as_ref().unwrap_or(newest);
-            let chained = after.settings(bucket);
-            let values = spec.values(&defaults, chained.replicas_in(after))?;
-            let kept = chained.effective_n(after);
-            if let Some(setting) = spec.newer_setting(current)? {
-                // A node may have joined since the first check.
-                check_members_support(&self.node, &setting, releases::SPECIAL_MODES, newest)?;
-            }
-            if chained.kind() == BucketKind::Linearizable {
-                let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
-                check_majority_defaults(&values, kept, regions)?;
-            }
-            if let Some((name, level)) = values.unsatisfiable_levels(kept).first() {
-                let requested = chained.replicas_in(after);
-                let detail = format!(
-                    "{name} must be 1 to {kept}, quorum or all, got {level}; the bucket specifies {requested} \
-                     replicas, but there are only enough members for {kept}"
-                );
-                return Err(Error::refused(ErrorCode::BadParameter, detail));
-            }
-            spec.delimiter(current)?;
-            let Some(next) = next else { return Ok(None) };
-            indexes::check_kind(&next, bucket)?;
-            exclusion::check_members(&self.node, bucket, newest, &next)?;
-            grouping::apply(&self.node, bucket, spec, newest, next).map(Some)
-        });
-        let decided = decided.await?;
+
+        let cache = Box::pin(check_cache_spec(node, bucket, spec, &before)).await?;
+        Box::pin(check_special_mode(node, bucket, spec, &before, left())).await?;
+        guard_rails::check_members(node, bucket, spec, &before, left()).await?;
+        grouping::check_members(node, bucket, spec, &before, left()).await?;
+
+        let emptiness = EmptinessCheck::new(node, bucket, spec.ignore_unreachable == Some(true), deadline);
+        let make = |newest: &Layout| {
+            guard.check(bucket, self.catalog.bucket_etag(bucket, newest.settings(bucket)).as_deref(), true)?;
+            next_layout(node, newest, bucket, spec, &defaults)
+        };
+        let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), make).await?;
         log_placement_warning(decided.as_ref(), bucket);
-        let layout = decided.clone().map_or_else(|| self.node.newest_layout(), Ok)?;
+
+        let layout = decided.clone().map_or_else(|| node.newest_layout(), Ok)?;
         let chained = layout.settings(bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
         let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(spec) };
-        let changed = self.node.buckets.change_all(bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
-        let stored = changed.await.map_err(|unset| {
-            let mut error = settings_error(&unset);
-            if decided.is_some() {
-                error.outcome = Outcome::Unknown;
-                error.detail = format!(
-                    "n, regions and mode were applied in layout {}, but the other settings were not confirmed: \
-                     {unset}",
-                    layout.version()
-                );
-            }
-            error
-        })?;
+        let changed = node.buckets.change_all(bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
+        let stored = changed.await.map_err(|unset| unconfirmed_error(&unset, decided.as_ref()))?;
         if let Some(lease) = lease {
             lease.confirm().await?;
         }
-        let newest = self.node.newest_layout()?;
+
+        let newest = node.newest_layout()?;
         let current = newest.settings(bucket);
-        let stamp = self.node.buckets.settings(bucket, current.gossip_id()).map(|settings| settings.stamp());
+        let stamp = node.buckets.settings(bucket, current.gossip_id()).map(|settings| settings.stamp());
         let is_superseded = match guard.matches.as_deref() {
             // Concurrent changes would starve each other if each repeated until it was the last.
             Some("*") if attempt == Attempt::First => current != chained || stamp != Some(stored.stamp),
@@ -312,24 +281,77 @@ impl BucketChanges {
         };
         if is_superseded
             && self.has_settings(bucket, spec) != Ok(true)
-            && !self.node.env.buggify.injects(Bug::ChangeInStaleLayout)
+            && !node.env.buggify.injects(Bug::ChangeInStaleLayout)
         {
             return Ok(None);
         }
+
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }
-        self.node.usage.maintain();
-        let behind = exclusion::wait_until_in_effect(&self.node, bucket, &layout, deadline).await;
+        node.usage.maintain();
+        let behind = exclusion::wait_until_in_effect(node, bucket, &layout, deadline).await;
+
         let mut view = self.catalog.bucket_view(bucket)?;
-        for member in behind.into_iter().chain(stored.missing.iter().map(|store| self.node.layout_manager.name(*store)))
-        {
+        for member in behind.into_iter().chain(stored.missing.iter().map(|store| node.layout_manager.name(*store))) {
             if !view.waits_for.contains(&member) {
                 view.waits_for.push(member);
             }
         }
         Ok(Some((view, created)))
     }
+}
+
+/// Returns the layout after `newest` in which `bucket` has the settings of `spec`, or `None` if it has them already.
+fn next_layout(
+    node: &NodeState,
+    newest: &Layout,
+    bucket: &Bucket,
+    spec: &BucketSpec,
+    defaults: &BucketRules,
+) -> Result<Option<Layout>, Error> {
+    let current = newest.settings(bucket);
+    let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
+    let next = set_with_kind(newest, bucket, &wanted, spec.kind(current)?, spec.changes)
+        .map_err(|error| bucket_error(&error))?;
+
+    let after = next.as_ref().unwrap_or(newest);
+    let chained = after.settings(bucket);
+    let values = spec.values(defaults, chained.replicas_in(after))?;
+    let kept = chained.effective_n(after);
+    if let Some(setting) = spec.newer_setting(current)? {
+        // A node may have joined since the first check.
+        check_members_support(node, &setting, releases::SPECIAL_MODES, newest)?;
+    }
+    if chained.kind() == BucketKind::Linearizable {
+        let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
+        check_majority_defaults(&values, kept, regions)?;
+    }
+    if let Some((name, level)) = values.unsatisfiable_levels(kept).first() {
+        let requested = chained.replicas_in(after);
+        let detail = format!(
+            "{name} must be 1 to {kept}, quorum or all, got {level}; the bucket specifies {requested} \
+                     replicas, but there are only enough members for {kept}"
+        );
+        return Err(Error::bad_parameter(detail));
+    }
+    spec.delimiter(current)?;
+
+    let Some(next) = next else { return Ok(None) };
+    indexes::check_kind(&next, bucket)?;
+    exclusion::check_members(node, bucket, newest, &next)?;
+    grouping::apply(node, bucket, spec, newest, next).map(Some)
+}
+
+/// Describes a failure to store the gossiped settings, after the layout `decided` has applied the others.
+fn unconfirmed_error(unset: &SettingsUpdateError, decided: Option<&Layout>) -> Error {
+    let error = settings_error(unset);
+    let Some(layout) = decided else { return error };
+    let detail = format!(
+        "n, regions and mode were applied in layout {}, but the other settings were not confirmed: {unset}",
+        layout.version()
+    );
+    Error { outcome: Outcome::Unknown, detail, ..error }
 }
 
 /// Logs the risk of a bucket's new layout, because `ensure` shows its caller no response.
@@ -374,7 +396,7 @@ fn check_majority_defaults(values: &BucketValues, replicas: usize, regions: usiz
     });
     if is_weak || values.sloppy == Some(true) {
         let detail = "a linearizable bucket writes to a majority of all its replicas; leave w and sloppy unset";
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     Ok(())
 }

@@ -32,9 +32,11 @@ fn knowledge(node: &NodeState, bucket: &Bucket) -> Knowledge {
     if node.env.buggify.injects(Bug::ServeWithoutSettings) {
         return Knowledge::Confirmed;
     }
+
     let confirmed = node.settings_confirmation.layout.load(Ordering::Acquire);
     let snapshot = node.layout_manager.borrow_snapshot();
     let Some(settings) = snapshot.as_ref().map(|it| it.newest().settings(bucket)) else { return Knowledge::Unknown };
+
     // If a majority has no settings, the creation was never acknowledged. A cache does not serve without them either way.
     let is_new = settings.is_configured() && settings.gossip_id() > confirmed && !settings.kind().is_cache();
     if is_new && !node.buckets.has_settings(bucket, settings.gossip_id()) {
@@ -89,6 +91,7 @@ pub(crate) async fn run(node: &NodeState) {
         } else {
             confirmation.is_wanted.notified().await;
         }
+
         if node.buckets.is_majority_up() {
             read(node, READ_TIMEOUT).await;
         }
@@ -104,6 +107,7 @@ pub(crate) fn wait<'a>(
     if knowledge(node, bucket) == Knowledge::Confirmed {
         return None;
     }
+
     Some(Box::pin(async move {
         node.ensure_serving()?;
         let deadline = node.env.clock.now() + timeout / 2;
@@ -122,5 +126,5 @@ pub(crate) fn wait<'a>(
 fn unconfirmed_error(bucket: &Bucket) -> Error {
     let detail =
         format!("this node is waiting for the settings of bucket {bucket} from a majority of the members; retry");
-    Error { retry_after: Some(RETRY_DELAY), ..Error::refused(ErrorCode::NotServing, detail) }
+    Error { retry_after: Some(RETRY_DELAY), ..Error::not_serving(detail) }
 }

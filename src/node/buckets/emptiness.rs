@@ -67,6 +67,7 @@ impl<'a> EmptinessCheck<'a> {
         let Self { node, bucket, .. } = *self;
         let newest = snapshot.newest();
         let may_retry = || node.env.clock.now() < self.retry_until;
+
         let hides_keys = self.hides_keys(newest, &next);
         let can_mark = match Shortcut::of(node, snapshot, &next, bucket) {
             Shortcut::Blocked(error) => return Ok(Checked::Again(error)),
@@ -75,6 +76,7 @@ impl<'a> EmptinessCheck<'a> {
             Shortcut::Mark => true,
         };
         let can_open = self.can_open(newest, &next);
+
         if !hides_keys && !can_mark && !can_open {
             return Ok(Checked::Passed(next));
         }
@@ -82,11 +84,14 @@ impl<'a> EmptinessCheck<'a> {
         if is_deleted {
             return self.marked(&next).map(Checked::Passed);
         }
+
         let excludes = only_excludes(newest, &next, bucket);
         let is_created = !newest.settings(bucket).is_configured();
         let needs_quorums = (hides_keys || is_created && !excludes) && !self.ignores_unreachable;
-        let unchecked_region =
-            |absent: &BTreeSet<StoreId>| snapshot.chain.region_with_quorum_of(absent, bucket).filter(|_| needs_quorums);
+        let unchecked_region = |absent: &BTreeSet<StoreId>| {
+            if needs_quorums { snapshot.chain.region_with_quorum_of(absent, bucket) } else { None }
+        };
+
         let timeout = (self.deadline.since(node.env.clock.now()) / 2).min(survey::MAX_WAIT);
         let survey = Survey::new(NodeContext::of(&node.layout_manager), snapshot, bucket, !hides_keys);
         let absent = match survey.run(timeout, |absent| unchecked_region(absent).is_none()).await {
@@ -97,6 +102,7 @@ impl<'a> EmptinessCheck<'a> {
             }
             Finding::ValuesOn(_) => return Ok(Checked::Passed(next)),
         };
+
         if let Some(region) = unchecked_region(&absent) {
             if may_retry() {
                 return Ok(Checked::Again(busy_error()));
@@ -105,6 +111,7 @@ impl<'a> EmptinessCheck<'a> {
                 timeout < survey::MAX_WAIT && absent.iter().all(|store| node.peers.up().has_working_disk(*store));
             return Err(if was_hurried { busy_error() } else { unchecked_error(snapshot, bucket, region, &absent) });
         }
+
         let is_empty = if hides_keys {
             true
         } else if excludes {
@@ -112,6 +119,7 @@ impl<'a> EmptinessCheck<'a> {
         } else {
             self.ignores_unreachable || snapshot.chain.region_with_quorum_of(&absent, bucket).is_none()
         };
+
         let next = if can_mark && is_empty { self.marked(&next)? } else { next };
         let next = if can_open && is_empty { next.with_open_bucket(bucket).map_err(internal_error)? } else { next };
         survey.keep_fences();
@@ -144,7 +152,7 @@ fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Err
              purge this one first"
         ),
     };
-    Error::refused(ErrorCode::BadParameter, format!("{detail}; if its keys were just deleted, retry after repair"))
+    Error::bad_parameter(format!("{detail}; if its keys were just deleted, retry after repair"))
 }
 
 pub(super) fn names_in_region(snapshot: &LayoutSnapshot, stores: &BTreeSet<StoreId>, region: &str) -> String {

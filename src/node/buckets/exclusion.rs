@@ -45,21 +45,25 @@ impl Shortcut {
         if after.kind().is_cache() || after.has_same_counts(before) {
             return Self::None;
         }
+
         let excludes = only_excludes(newest, next, bucket);
         let awaited = unavailable_movers(node, snapshot, next);
         if awaited.is_empty() && !excludes {
             return Self::None;
         }
+
         let is_stuck = !unavailable_movers(node, snapshot, newest).is_empty();
         let keeps_owners = snapshot.chain.live().iter().all(|layout| has_same_owners(layout, next));
         if !keeps_owners && !awaited.is_empty() && !is_stuck {
             return Self::Blocked(blocked_error(snapshot, bucket, &awaited));
         }
+
         let starts_generation = after.generation > before.generation;
         // Only plain writes are checked against the mark when they are acknowledged.
         if !starts_generation && after.kind().special_mode().is_some() {
             return Self::None;
         }
+
         let is_at_rest = if starts_generation {
             keeps_owners
         } else {
@@ -106,6 +110,7 @@ pub(super) async fn wait_until_in_effect(
     if layout.regions().all(|region| layout.settings(bucket).n_in(region) > 0) {
         return Vec::new();
     }
+
     let deadline = deadline.min(node.env.clock.now() + MAX_WAIT);
     loop {
         let Some(snapshot) = node.layout_manager.snapshot() else { return Vec::new() };
@@ -115,6 +120,7 @@ pub(super) async fn wait_until_in_effect(
         if !view.movers(layout).all.is_empty() {
             return Vec::new();
         }
+
         let is_behind = |store| match view.confirmations_of(store) {
             _ if store == snapshot.me => snapshot.chain.live_from() < layout.version(),
             Some(member) => up.has_working_disk(store) && !member.is_legacy && member.live_from < layout.version(),
@@ -122,6 +128,7 @@ pub(super) async fn wait_until_in_effect(
         };
         let behind = layout.members().iter().filter(|member| is_behind(member.store));
         let behind: Vec<_> = behind.map(|member| member.name.clone()).collect();
+
         if behind.is_empty() || node.env.clock.now() >= deadline {
             return behind;
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::changes::settings_error;
 use super::releases::{self, wait_for_support};
 use crate::kv::admin::{BucketSpec, GuardRails};
-use crate::kv::{Error, ErrorCode, ErrorReason};
+use crate::kv::{Error, ErrorReason};
 use crate::node::state::NodeState;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
@@ -39,7 +39,7 @@ pub(crate) async fn check_unprotected(node: &NodeState, bucket: &Bucket, timeout
 pub(super) fn check_known_unprotected(node: &NodeState, bucket: &Bucket) -> Result<(), Error> {
     if of(node, bucket).protected {
         let detail = format!("bucket {bucket} has protected=true, so nothing was deleted; set protected=false first");
-        return Err(Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::Protected));
+        return Err(Error::bad_parameter(detail).with_reason(ErrorReason::Protected));
     }
     Ok(())
 }

@@ -95,9 +95,10 @@ type Reports = BTreeMap<StoreId, Builds>;
 /// Collects the members' reports, and tries to fetch any newer layout that they have.
 async fn survey(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<Reports, Error> {
     let layout = node.newest_layout()?;
-    let me = node.replica.identity().store();
+    let me = node.store();
     let request = &ReportBuilds { bucket: bucket.to_string() };
     let timeout = (timeout / 4).min(REPORT_TIMEOUT);
+
     let others = layout
         .members()
         .iter()
@@ -107,10 +108,12 @@ async fn survey(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<
         others.map(|store| async move { Some((store, node.peers.send(store, request, timeout).await.ok()?)) }),
     );
     let mut reports: Reports = calls.await.into_iter().flatten().collect();
+
     let newest = reports.iter().map(|(store, report)| (report.layout, *store)).max();
     if let Some((version, store)) = newest.filter(|(version, _)| *version > layout.version()) {
         let _best_effort = node.env.timeout(timeout, Box::pin(node.layout_manager.catch_up(store, version))).await;
     }
+
     reports.insert(me, local_builds(&NodeContext::of(&node.layout_manager), request));
     Ok(reports)
 }
@@ -125,14 +128,17 @@ pub(crate) async fn find_missed_index(
     check_name(name)?;
     let reports = survey(node, bucket, timeout).await?;
     let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+
     if snapshot.newest().index(bucket, name).is_some() {
         return Ok(());
     }
+
     let voters = snapshot.chain.voters();
     let has_half = 2 * voters.iter().filter(|(_, store)| reports.contains_key(store)).count() >= voters.len();
     if has_half && reports.values().all(|report| report.layout <= snapshot.newest().version()) {
         return Err(unknown_index_error(bucket, name));
     }
+
     let detail =
         format!("this node knows no index {name} of bucket {bucket}, but too few members have confirmed that; retry");
     Err(node.coordinator.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail)))
@@ -145,7 +151,9 @@ fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> 
         let report = reports.get(&member.store);
         let build = report.iter().flat_map(|report| &report.builds).find(|build| build.index == index.id.0);
         let build = build.copied().unwrap_or_default();
-        built.extend(build.is_built.then_some(member.store));
+        if build.is_built {
+            built.insert(member.store);
+        }
         members.push(IndexProgress {
             node: member.name.clone(),
             state: match report {
@@ -160,6 +168,7 @@ fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> 
             counted: build.is_counted,
         });
     }
+
     members.sort_by(|one, other| one.node.cmp(&other.node));
     let level = node.services().catalog.rules_of(&index.bucket).r;
     let ready = IndexRead::is_possible(&node.services().state.coordinator, &index.bucket, level, &built);
@@ -183,6 +192,7 @@ async fn propose(
     // The layout must be current, or `make` could find that nothing needs to change.
     let timeout = deadline.since(changes.node.env.clock.now());
     changes.node.buckets.read_from_majority(timeout).await.map_err(|error| settings_error(&error))?;
+
     let is_changed = changes.propose_bucket_change(deadline, EarlierTwin::Conflicts, None, make).await?.is_some();
     if is_changed {
         changes.wait_for_layout_acks(deadline).await;
@@ -192,12 +202,9 @@ async fn propose(
 
 /// Waits briefly until every member has reported its release. A node that has just started knows only a lower bound.
 async fn wait_for_releases(node: &NodeState, layout: &Layout, timeout: Duration) {
-    let clock = &node.env.clock;
-    let deadline = clock.now() + timeout.min(RELEASE_WAIT);
     let releases = node.layout_manager.releases();
-    while !layout.members().iter().all(|member| releases.has_reported(member.store)) && clock.now() < deadline {
-        clock.sleep(RETRY_DELAY).await;
-    }
+    let have_reported = || layout.members().iter().all(|member| releases.has_reported(member.store));
+    node.env.deadline_in(timeout.min(RELEASE_WAIT)).wait_until(RETRY_DELAY, have_reported).await;
 }
 
 /// Returns the newest version of an index that every member can maintain. Fails if `spec` would index nothing in it.
@@ -213,9 +220,10 @@ fn version_for(node: &NodeState, layout: &Layout, spec: &IndexSpec) -> Result<In
 /// Refuses to give a bucket that has indexes a kind that cannot have them.
 pub(super) fn check_kind(next: &Layout, bucket: &Bucket) -> Result<(), Error> {
     let Some(Index { name, .. }) = next.indexes_of(bucket).next() else { return Ok(()) };
-    next.settings(bucket).kind().check_indexable().map_err(|error| {
-        Error::refused(ErrorCode::BadParameter, format!("{error}, or first run `quorate index drop {bucket} {name}`"))
-    })
+    next.settings(bucket)
+        .kind()
+        .check_indexable()
+        .map_err(|error| Error::bad_parameter(format!("{error}, or first run `quorate index drop {bucket} {name}`")))
 }
 
 impl IndexKv for Node {
@@ -230,14 +238,17 @@ impl IndexKv for Node {
             let node = &self.services().state;
             node.ensure_serving()?;
             let deadline = node.env.clock.now() + timeout;
+
             if node.newest_layout()?.index(&bucket, &name).is_some() {
                 // This node may have missed a drop.
                 survey(node, &bucket, timeout).await?;
             }
+
             let layout = node.newest_layout()?;
             if layout.new_index(&bucket, &name, &spec)?.is_some() {
                 wait_for_releases(node, &layout, timeout / 2).await;
             }
+
             let make = |newest: &Layout| {
                 let Some(index) = newest.new_index(&bucket, &name, &spec)? else { return Ok(None) };
                 let index = Index { version: version_for(node, newest, &spec)?, ..index };
@@ -262,9 +273,11 @@ impl IndexKv for Node {
             let node = &self.services().state;
             node.ensure_serving()?;
             let deadline = node.env.clock.now() + timeout;
+
             if node.newest_layout()?.index(&bucket, &name).is_none() {
                 find_missed_index(node, &bucket, &name, timeout).await?;
             }
+
             let make = |newest: &Layout| {
                 let dropped = newest.index(&bucket, &name).ok_or_else(|| unknown_index_error(&bucket, &name))?;
                 let next = newest.change_indexes(|all| all.retain(|index| index != dropped));

@@ -82,6 +82,7 @@ impl SettingsLeases {
         let LeaseRequest { ref bucket, holder, release } = *request;
         let now = self.context.env.clock.now();
         let mut grants = self.grants.lock();
+
         if grants.get(bucket).is_some_and(|grant| if grant.holder == holder { release } else { grant.expires <= now }) {
             grants.remove(bucket);
         }
@@ -91,6 +92,7 @@ impl SettingsLeases {
         if release || grants.len() >= BUCKETS_MAX {
             return LeaseReply { grant: None };
         }
+
         let new = || Grant { id: self.context.env.entropy.u64(), holder, expires: now + LEASE_TIME };
         let grant = grants.entry(bucket.clone()).or_insert_with(new);
         LeaseReply { grant: (grant.holder == holder).then_some(grant.id) }
@@ -113,17 +115,8 @@ impl SettingsLeases {
     /// Takes the bucket's lease from a majority of the members of `layout`.
     pub(super) async fn take(&self, layout: &Layout, bucket: &Bucket, deadline: Mono) -> Result<Lease, Error> {
         let env = &self.context.env;
-        for attempt in 0.. {
-            if let Some(lease) = self.try_take(layout, bucket).await {
-                return Ok(lease);
-            }
-            let delay = BACKOFF.delay(attempt, env.entropy.u64());
-            if env.clock.now() + delay >= deadline {
-                break;
-            }
-            env.clock.sleep(delay).await;
-        }
-        Err(busy_error())
+        let take = || async { self.try_take(layout, bucket).await.ok_or_else(busy_error) };
+        env.deadline(deadline).retry(take, |_, failures| Some(env.backoff(BACKOFF, failures))).await
     }
 
     async fn try_take(&self, layout: &Layout, bucket: &Bucket) -> Option<Lease> {
@@ -136,6 +129,7 @@ impl SettingsLeases {
             lease.calls.push((store, call.clone()));
             replies.push(async move { (store, call.await) });
         }
+
         let majority = replies.len() / 2 + 1;
         let mut granted = 0;
         let mut refused = 0;
@@ -152,6 +146,7 @@ impl SettingsLeases {
                 None => {}
             }
         }
+
         // Members without leases count only if no other member objects.
         (granted >= majority || refused == 0 && lease.grants.len() >= majority).then_some(lease)
     }

@@ -39,6 +39,7 @@ impl TransactionHost for LockSupport {
             if mark(&self.node.newest_layout()?)?.is_none() {
                 return Ok(());
             }
+
             // Concurrent proposals from one node would only preempt each other.
             let _one_at_a_time = self.marking_bucket.lock().await;
             self.changes.propose_bucket_change(deadline, EarlierTwin::Wins, None, mark).await.map(drop)

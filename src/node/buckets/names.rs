@@ -31,6 +31,7 @@ async fn local_names(env: &Env, replica: &Replica, layout: &Layout, timeout: Dur
     let deadline = env.clock.now() + timeout / 4 * 3;
     let mut names = BTreeSet::new();
     let mut next = Some(Vec::new());
+
     while names.len() < MAX_NAMES
         && env.clock.now() < deadline
         && let Some(from) = next.clone()
@@ -50,7 +51,7 @@ pub(super) async fn of_members(node: &NodeState, layout: &Layout, timeout: Durat
 }
 
 async fn of_member(node: &NodeState, member: &Member, layout: &Layout, timeout: Duration) -> BucketNamesReply {
-    if member.store == node.replica.identity().store() {
+    if member.store == node.store() {
         local_names(&node.env, &node.replica, layout, timeout).await
     } else if node.peers.up().is_up(member.store) {
         node.peers.send(member.store, &BucketNamesRequest {}, timeout).await.unwrap_or_default()

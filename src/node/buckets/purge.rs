@@ -17,7 +17,7 @@ use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::platform::env::Bug;
 use crate::protocol::ring::buckets::{delete, purge};
 use crate::protocol::ring::{BucketKind, Layout};
-use crate::protocol::types::{Bucket, Mono, StoreId};
+use crate::protocol::types::{Bucket, StoreId};
 
 /// Allowance for monotonic clocks that run at different rates.
 const CLOCK_MARGIN: Duration = Duration::from_millis(100);
@@ -33,17 +33,20 @@ pub(super) async fn run(
     node.ensure_serving()?;
     let deadline = node.env.clock.now() + timeout;
     let left = || deadline.since(node.env.clock.now());
+
     guard_rails::check_unprotected(node, &bucket, timeout).await?;
     let is_store = catalog.kind_of(&bucket) != Some(BucketKind::Cache);
     if is_store && !options.ignore_unreachable && !node.env.buggify.injects(Bug::PurgeDespiteCut) {
         check_no_quorum_is_missing(node, &bucket, left()).await?;
     }
+
     // A settings change with the same ETag must come wholly before or after this one.
     let mut lease = None;
     if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
         lease = Some(leases.take(&node.newest_layout()?, &bucket, deadline).await?);
         guard_rails::check_unprotected(node, &bucket, left()).await?;
     }
+
     let change = if options.delete_settings { delete } else { purge };
     let make = |newest: &Layout| {
         // The change may have waited for another one.
@@ -53,13 +56,18 @@ pub(super) async fn run(
     };
     let emptiness = EmptinessCheck::new(node, &bucket, false, deadline);
     let decided = changes.propose_bucket_change(deadline, EarlierTwin::Conflicts, Some(&emptiness), make).await?;
+
     // The members that answer have stored the layout.
     node.buckets.read_from_majority(left()).await.map_err(|_| unfinished_error(&bucket))?;
     let others_isolated_at = node.env.clock.now() + ISOLATED_AFTER + CLOCK_MARGIN;
     changes.wait_for_layout_acks(deadline).await;
     drop(lease);
+
     if decided.is_some_and(|layout| is_store && !is_acknowledged_by_all(node, &layout)) {
-        wait_until(node, others_isolated_at, deadline).await.ok_or_else(|| unfinished_error(&bucket))?;
+        if others_isolated_at > deadline.max(node.env.clock.now()) {
+            return Err(unfinished_error(&bucket));
+        }
+        node.env.clock.sleep(node.env.deadline(others_isolated_at).left()).await;
     }
     catalog.bucket_view(&bucket)
 }
@@ -70,6 +78,7 @@ async fn check_no_quorum_is_missing(node: &NodeState, bucket: &Bucket, timeout: 
     let is_quorum = |missing: &BTreeSet<StoreId>| snapshot.chain.region_with_quorum_of(missing, bucket).is_some();
     let missing = node.buckets.read_while(&is_quorum, timeout).await.map_err(|error| settings_error(&error))?;
     let Some(region) = snapshot.chain.region_with_quorum_of(&missing, bucket) else { return Ok(()) };
+
     let detail = format!(
         "{bucket} was not emptied: {} in region {region:?} did not answer, and could go on acknowledging quorum writes \
          alone; retry when they are up, or pass ignore_unreachable=true (--ignore-unreachable), which strands such writes",
@@ -82,13 +91,6 @@ fn is_acknowledged_by_all(node: &NodeState, layout: &Layout) -> bool {
     node.layout_manager.snapshot().is_some_and(|snapshot| {
         layout.members().iter().all(|member| snapshot.trackers.of(member.store).ack >= layout.version())
     })
-}
-
-/// Sleeps until `time`, or returns `None` at once if that is after the `deadline`.
-async fn wait_until(node: &NodeState, time: Mono, deadline: Mono) -> Option<()> {
-    let now = node.env.clock.now();
-    (time <= deadline.max(now)).then(|| node.env.clock.sleep(time.since(now)))?.await;
-    Some(())
 }
 
 fn unfinished_error(bucket: &Bucket) -> Error {

@@ -29,11 +29,14 @@ pub(super) async fn check_special_mode(
 ) -> Result<(), Error> {
     let current = layout.settings(bucket);
     let Some(setting) = spec.newer_setting(current)? else { return Ok(()) };
-    let mode = spec.kind(current)?.special_mode().filter(|_| !current.is_configured());
-    if let Some((mode, cache)) = mode.zip(node.cache.cache_of(bucket)) {
+    if let Some(mode) = spec.kind(current)?.special_mode()
+        && !current.is_configured()
+        && let Some(cache) = node.cache.cache_of(bucket)
+    {
         let detail = format!("{bucket} cannot have mode={mode}, because it is the backing bucket of {cache}");
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
+
     wait_for_support(node, &setting, SPECIAL_MODES, layout, timeout / 2).await
 }
 
@@ -45,17 +48,11 @@ pub(super) async fn wait_for_support(
     layout: &Layout,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let clock = &node.env.clock;
-    let deadline = clock.now() + timeout;
-    loop {
-        match check_members_support(node, setting, first, layout) {
-            // A node that has just started has not heard from its peers yet.
-            Err(error) if error.code == ErrorCode::QuorumUnavailable && clock.now() < deadline => {
-                clock.sleep(RETRY_DELAY).await;
-            }
-            result => return result,
-        }
-    }
+    let check = || check_members_support(node, setting, first, layout);
+    // A node that has just started has not heard from its peers yet.
+    let is_known = || !check().is_err_and(|error| error.code == ErrorCode::QuorumUnavailable);
+    node.env.deadline_in(timeout).wait_until(RETRY_DELAY, is_known).await;
+    check()
 }
 
 /// Checks the release of each member. An older node cannot decode a layout with such a bucket.

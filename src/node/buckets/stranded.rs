@@ -74,6 +74,7 @@ async fn answer(replica: Replica, request: StrandedRequest) -> StrandedReply {
     if replica.isolated_writes().pending_buckets().contains(&bucket) {
         return StrandedReply::failed("its worker `purging` is still collecting them; retry");
     }
+
     let report = |is_exported: bool| StrandedReply { has_more: !is_exported, ..StrandedReply::default() };
     let reply = match request.step() {
         Step::FinishExport => {
@@ -119,6 +120,7 @@ pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> 
         ),
         command: String::new(),
     };
+
     let overflows = layout.members().iter().filter(|member| may_have_more(node, member)).map(overflow);
     holders(node, layout).into_iter().map(warning).chain(overflows).collect()
 }
@@ -154,6 +156,7 @@ async fn ask_members(
     node.ensure_serving()?;
     let layout = node.newest_layout()?;
     let replies = join_all(layout.members().iter().map(|member| ask(node, member, request, timeout / 3))).await;
+
     let holders = holders(node, &layout).remove(bucket).unwrap_or_default();
     let check = |(member, reply): (&Member, StrandedReply)| match &reply.failure {
         Some(failure) if holders.contains(&member) || may_have_more(node, member) => {
@@ -167,7 +170,7 @@ async fn ask_members(
 }
 
 async fn ask(node: &NodeState, member: &Member, request: &StrandedRequest, timeout: Duration) -> StrandedReply {
-    if member.store == node.replica.identity().store() {
+    if member.store == node.store() {
         let reply = node.env.timeout(timeout, answer(node.replica.clone(), request.clone())).await;
         reply.unwrap_or_else(|_| StrandedReply::failed("its disk did not respond in time"))
     } else if node.peers.up().is_up(member.store) {
@@ -184,16 +187,18 @@ pub(super) async fn list(
     cursor: Option<ListCursor>,
     timeout: Duration,
 ) -> Result<PageDocument, Error> {
-    let invalid = || Error::refused(ErrorCode::BadParameter, "cursor must be that of the previous page");
+    let invalid = || Error::bad_parameter("cursor must be that of the previous page");
     let after = cursor.map(|cursor| from_base64(&cursor.0).ok_or_else(invalid)).transpose()?.unwrap_or_default();
     let request = StrandedRequest { bucket: bucket.to_string(), after, step: Step::List.into() };
     let replies = ask_members(node, &bucket, &request, timeout).await?;
+
     let unfinished = replies.iter().filter(|(_, reply)| reply.has_more);
     let last = unfinished.filter_map(|(_, reply)| reply.keys.last()).min().cloned();
     let silent = replies.iter().filter(|(_, reply)| reply.failure.is_some());
     let replicas: Vec<_> =
         silent.map(|(name, _)| ReplicaReport { node: name.clone(), state: "error".into() }).collect();
     let gap = (!replicas.is_empty()).then(|| KeyGap { partitions: Vec::new(), replicas });
+
     let mut objects: BTreeMap<Key, Object> = BTreeMap::new();
     for (member, reply) in replies {
         let records = reply.keys.into_iter().zip(reply.records);
@@ -204,10 +209,12 @@ pub(super) async fn list(
             objects.entry(key).or_default().merge(&object, &MergeRules::default());
         }
     }
+
     if last.is_none() {
         let finish = StrandedRequest { step: Step::FinishExport.into(), ..request.clone() };
         ask_members(node, &bucket, &finish, timeout).await?;
     }
+
     let now = node.peers.clock().now().earliest();
     let describe = |(key, object): (Key, Object)| {
         let values = views(&object, now);

@@ -100,6 +100,7 @@ async fn fence_if_empty(
     if has_values().await? {
         return Ok(Report::HasValues);
     }
+
     WriteFences(&context.layout_manager).raise(request.id, bucket, layout.version()).await?;
     let is_synced = context.replica.health().unsynced().is_empty();
     Ok(if has_values().await? {
@@ -149,6 +150,7 @@ impl Survey {
         let mut reports: FuturesUnordered<_> = self.members.iter().copied().map(ask).collect();
         let mut pending = self.members.clone();
         let mut absent = self.members.clone();
+
         // Even a refusal waits for the members, so that lifting their fences cannot overtake raising them.
         let mut holder = None;
         loop {
@@ -159,6 +161,7 @@ impl Survey {
                 Err(_) if holder.is_some() || can_do_without(&absent) => break,
                 Err(_) => continue,
             };
+
             pending.remove(&store);
             match report {
                 Report::Unknown => {}
@@ -171,6 +174,7 @@ impl Survey {
                 }
             }
         }
+
         if layout_manager.newest().is_some_and(|newest| newest.version() > self.request.layout) {
             return Finding::Outdated;
         }

@@ -18,17 +18,18 @@ impl Inspector {
 
     /// Returns the admin address of each member whose address is known, by name.
     pub(crate) fn admin_addresses(&self) -> BTreeMap<String, String> {
-        let (Some(layout), gossip) = (self.layout_manager.newest(), self.gossiper.snapshot()) else {
-            return BTreeMap::new();
-        };
+        let Some(layout) = self.layout_manager.newest() else { return BTreeMap::new() };
+        let gossip = self.gossiper.snapshot();
         let address = |member: &Member| {
             // Earlier releases do not tell it, and their commands relied on this convention.
-            let software = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref());
-            let is_older =
-                software.is_some_and(|version| ["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old)));
-            let (host, port) = member.client_address.rsplit_once(':').filter(|_| is_older)?;
+            let software = gossip.of(member.node)?.software.as_deref()?;
+            if !["0.1.", "0.2.", "0.3."].iter().any(|old| software.starts_with(old)) {
+                return None;
+            }
+            let (host, port) = member.client_address.rsplit_once(':')?;
             Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_add(1)?))
         };
+
         let known = |member: &Member| self.gossiper.admin_address_of(member.node).or_else(|| address(member));
         layout.members().iter().filter_map(|member| Some((member.name.clone(), known(member)?))).collect_map()
     }
@@ -79,6 +80,7 @@ impl Inspector {
             let ago = u64::try_from(ago.as_millis()).unwrap_or(0);
             date::rfc3339(Wall(clock.wall().0.saturating_sub(ago)))
         });
+
         let hello = status.and_then(|status| status.hello.as_ref());
         let gossip = self.gossiper.snapshot();
         let metadata = gossip.of(member.node);
@@ -90,6 +92,7 @@ impl Inspector {
             let known = metadata.and_then(|metadata| metadata.head.as_ref()).map_or(0, |head| head.version);
             (hello.map(|hello| hello.incarnation).or(metadata.and_then(|metadata| metadata.incarnation)), known)
         };
+
         MemberView {
             id: member.node.to_string(),
             name: member.name.clone(),

@@ -1,22 +1,22 @@
 //! The owners of a key and of every partition.
 
 use super::inspector::Inspector;
+use crate::kv::Error;
 use crate::kv::admin::{OlderRing, OwnerView, Owners, PartitionView, RingView};
-use crate::kv::{Error, ErrorCode};
+use crate::node::state::not_in_cluster_error;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::ObjectId;
 
 impl Inspector {
     /// Returns the owners and fallbacks of an object.
     pub(crate) fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        let Some(snapshot) = self.layout_manager.snapshot() else {
-            return Err(Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet"));
-        };
+        let snapshot = self.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
         let layout = snapshot.newest();
         let settings = layout.settings(&id.bucket);
         let token = layout.group_token(&id.bucket, &id.key);
         let partition = layout.partition(token);
         let region = snapshot.region();
+
         let view = |index| {
             let member: &Member = layout.member(index);
             OwnerView {
@@ -47,6 +47,7 @@ impl Inspector {
         let Some(snapshot) = self.layout_manager.snapshot() else { return RingView::default() };
         let layout = snapshot.newest();
         let region = snapshot.region();
+
         let partitions = |layout: &Layout| -> Vec<PartitionView> {
             let settings = &layout.spec().default_bucket;
             let owners = |partition| {
@@ -56,6 +57,7 @@ impl Inspector {
             let all = layout.grid().partitions();
             all.map(|partition| PartitionView { id: partition.0, owners: owners(partition) }).collect()
         };
+
         let newest = partitions(layout);
         let older = snapshot.chain.live().iter().rev().skip(1).map(|older| OlderRing {
             version: older.version(),

@@ -8,7 +8,8 @@ use super::inspector::Inspector;
 use crate::dynamo::replica::Place;
 use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;
-use crate::kv::{Error, ErrorCode, SiblingView, views};
+use crate::kv::{Error, SiblingView, views};
+use crate::node::state::not_in_cluster_error;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
 use crate::protocol::causality::decode_object;
@@ -21,13 +22,12 @@ const MAX_VALUE_BYTES: usize = 1024;
 impl Inspector {
     /// Reads each owner's copy, waiting at most `timeout`.
     pub(crate) async fn replicas(&self, id: ObjectId, timeout: Duration) -> Result<ReplicasView, Error> {
-        let Some(layout) = self.layout_manager.newest() else {
-            return Err(Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet"));
-        };
+        let layout = self.layout_manager.newest().ok_or_else(not_in_cluster_error)?;
         if self.cache.bucket(&id.bucket).is_some() {
             let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
+
         let partition = layout.partition_of(&id.bucket, &id.key);
         let settings = layout.settings(&id.bucket);
         let home = layout.region_of(self.replica.identity().store()).unwrap_or_default();
@@ -43,6 +43,7 @@ impl Inspector {
             .and_then(|record| decode_object(record).map_err(|_| CopyState::Failed));
         let siblings =
             object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.peers.clock().now().estimate()));
+
         ReplicaCopy {
             node: owner.name.clone(),
             region: owner.region.clone(),
@@ -71,9 +72,11 @@ impl Inspector {
             let record = self.replica.read_for_recovery(Place::of(layout.grid(), id, generation)).await;
             return record.map_err(|_| CopyState::Failed)?.ok_or(CopyState::Missing);
         }
+
         if !self.peers.up().is_up(owner.store) {
             return Err(CopyState::Unreachable);
         }
+
         let target = Target { bucket: id.bucket.to_string(), generation, key: id.key.as_bytes().clone() };
         let read = RequestBody::Read(Read::for_recovery(target, None));
         let reply = self.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;

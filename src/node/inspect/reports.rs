@@ -49,6 +49,7 @@ impl Inspector {
         if member.store == self.replica.identity().store() {
             return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(own_report()) };
         }
+
         let reply = if peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
             peers.send(member.store, &ReportRequest {}, timeout).await.ok()
         } else {
@@ -73,6 +74,7 @@ pub(crate) fn build_report(
         .iter()
         .map(|kind| metrics.sum(&format!("cache_{kind}_total"), ""))
         .sum::<u64>();
+
     NodeReport {
         disk_size_bytes: metrics.sum("disk_size_bytes", ""),
         disk_free_bytes: metrics.sum("disk_free_bytes", ""),
@@ -121,6 +123,7 @@ impl<'a> Samples<'a> {
                 None => latency.push(LatencyBucket { le, count }),
             }
         }
+
         let failed = self.sum(&counter, "outcome=\"not_applied\"") + self.sum(&counter, "outcome=\"unknown\"");
         RequestCounts { total: self.sum(&counter, ""), failed, latency }
     }

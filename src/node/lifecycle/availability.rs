@@ -12,7 +12,7 @@ impl Availability for Node {
     }
 
     fn store(&self) -> StoreId {
-        self.services().state.replica.identity().store()
+        self.services().state.store()
     }
 
     fn is_up(&self, store: StoreId) -> bool {
@@ -20,13 +20,15 @@ impl Availability for Node {
     }
 
     fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
-        let Some(snapshot) = self.services().state.layout_manager.snapshot() else { return false };
+        let node = &self.services().state;
+        let Some(snapshot) = node.layout_manager.snapshot() else { return false };
         let layout = snapshot.view().read_layout();
-        let up = self.services().state.peers.up();
+        let up = node.peers.up();
         let members_up = layout.members().iter().filter(|member| up.is_up(member.store)).count();
         if members_up == layout.members().len() || level == Level::Any {
             return true;
         }
+
         let home = snapshot.region();
         let owners = |partition: &PartitionId| [owners_in_placement(layout, *partition, Some(bucket))];
         let is_met = |partition: &PartitionId| match requirement(level, &owners(partition), home) {

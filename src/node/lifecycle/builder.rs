@@ -92,6 +92,7 @@ impl Builder {
         let node = Config::default().node;
         let options = NodeOptions::default();
         let cache_size = if self.fixed_cache_size { self.options.cache.size } else { shares.cache_buckets };
+
         for (size, default, share) in [
             (&mut self.config.node.block_cache, node.block_cache, shares.blocks),
             (&mut self.config.node.record_cache, node.record_cache, shares.records),
@@ -109,6 +110,7 @@ impl Builder {
                 *size = share;
             }
         }
+
         self.options.resources.memory = Some(bytes);
         self
     }
@@ -349,6 +351,7 @@ impl Builder {
             self.prepare_fleet()?;
         }
         self.config.check()?;
+
         #[cfg(feature = "http")]
         let listeners = self.bind_listeners().await?;
         let node = self.start_node().await?;
@@ -370,7 +373,11 @@ impl Builder {
 
     /// Advertises the peer listen address, unless another was set.
     fn derive_peer_address(&mut self) -> Result<(), ConfigError> {
-        let Some(address) = self.peer_listen.as_ref().filter(|_| !self.fixed_peer_address) else { return Ok(()) };
+        let Some(address) = &self.peer_listen else { return Ok(()) };
+        if self.fixed_peer_address {
+            return Ok(());
+        }
+
         let is_wildcard = address.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().is_unspecified());
         if !is_wildcard && !address.ends_with(":0") {
             self.config.node.peer_address.clone_from(address);
@@ -389,6 +396,7 @@ impl Builder {
         let redis = self.options.redis.listen.clone();
         #[cfg(not(feature = "redis"))]
         let redis = None;
+
         for (address, is_set, setting) in [
             (&redis, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
             (&http.client, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
@@ -404,8 +412,11 @@ impl Builder {
                 return Err(ConfigError::new(setting, problem).into());
             }
         }
+
         let listeners = http.bind(redis.as_deref()).await?;
-        if let Some(bound) = listeners.client_addr().filter(|_| !self.fixed_client_address) {
+        if !self.fixed_client_address
+            && let Some(bound) = listeners.client_addr()
+        {
             let node = &mut self.config.node;
             node.client_address = match node.peer_address.rsplit_once(':') {
                 Some((host, _)) if bound.ip().is_unspecified() => format!("{host}:{}", bound.port()),
@@ -419,6 +430,7 @@ impl Builder {
         self.options.check()?;
         self.options.read_origin_headers()?;
         let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
+
         if self.data_dir.is_some() && self.config.node.machine_boot.is_empty() {
             // Without this file, a reboot cannot be distinguished from a process restart.
             let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -433,6 +445,7 @@ impl Builder {
         if self.host.is_some() {
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         }
+
         let mut stores = Stores {
             env: env.clone(),
             memory_limit: self.options.resources.memory_store_limit(),
@@ -454,6 +467,7 @@ impl Builder {
             self.config.node.record_cache = 0;
         }
         let storage = stores.wrap(storage);
+
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
@@ -478,11 +492,13 @@ impl Builder {
                 Arc::new(bound)
             }
         };
+
         let fault_injection = self.host.zip(self.flush_delay).map(|(host, disk)| {
             let links = Arc::new(FaultyTransport::new(env.clone(), Arc::clone(&transport)));
             FaultInjection { links, clock, disk, host }
         });
         let transport = fault_injection.as_ref().map_or(transport, |injection| Arc::clone(&injection.links) as _);
+
         let is_fleet = self.options.fleet.ephemeral;
         let node = startup::start(NodeParts {
             host: Host::new(&env),

@@ -269,6 +269,7 @@ impl ClusterConfig {
             let problem = format!("must be 1 to cluster.replicas_max ({max}), got {n}");
             return Err(ConfigError::new("cluster.n", problem).conflicting_with("cluster.replicas_max"));
         }
+
         for (entry, level) in [("cluster.r", self.r), ("cluster.w", self.w)] {
             ensure(level != Level::Any, entry, || {
                 "got any, which can be set only per request or per bucket because a hint alone satisfies it; \
@@ -280,6 +281,7 @@ impl ClusterConfig {
                 return Err(ConfigError::new(entry, problem).conflicting_with("cluster.n"));
             }
         }
+
         check_duration("cluster.max_clock_drift", self.max_clock_drift, &CLOCK_DRIFT_RANGE)?;
         check_duration("cluster.idempotency.window", self.idempotency_window, &IDEMPOTENCY_WINDOW_RANGE)?;
         ensure(self.secrets.iter().all(|secret| secret.len() >= 16), "cluster.secret_file", || {
@@ -302,6 +304,7 @@ impl NodeConfig {
             let right = (1..=LONGEST_LABEL).contains(&text.len());
             ensure(right, entry, || format!("must be 1 to {LONGEST_LABEL} bytes, got {}", text.len()))?;
         }
+
         ensure(self.weight >= 1, "node.weight", || "must be at least 1, got 0".into())?;
         let reserve = self.disk_reserve;
         ensure(!matches!(reserve, Reserve::Percent(51..)), "node.disk_reserve", || {
@@ -316,6 +319,7 @@ impl NodeConfig {
         ensure(blocks >= SMALLEST_BLOCK_CACHE, "node.cache.blocks", || {
             format!("must be at least {SMALLEST_BLOCK_CACHE}B to fit the indexes of a small store, got {blocks}B")
         })?;
+
         let value = self.max_value;
         let object = self.max_object;
         ensure(value >= 1, "node.limits.max_value", || "must be at least 1B, got 0B".into())?;
@@ -326,6 +330,7 @@ impl NodeConfig {
             let problem = format!("must be at least node.limits.max_value ({value}B), got {object}B");
             return Err(ConfigError::new("node.limits.max_object", problem).conflicting_with("node.limits.max_value"));
         }
+
         check_duration("node.repair.interval", self.repair_interval, &REPAIR_INTERVAL_RANGE)?;
         check_duration("node.scrub.interval", self.scrub_interval, &SCRUB_INTERVAL_RANGE)?;
         check_duration("node.collect.linger", self.collect_linger, &GC_GRACE_RANGE)?;
@@ -343,6 +348,7 @@ impl NodeConfig {
         if let Some(twice) = self.seeds.iter().find(|seed| !known.insert(*seed)) {
             return Err(ConfigError::new("node.seeds", format!("must not contain duplicates, got {twice} twice")));
         }
+
         let seeds = self.seeds.len();
         match self.bootstrap_expect {
             Some(expect) if expect == 0 || expect > max_initial_members(&self.seeds) => {

@@ -24,17 +24,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl DrainAdmin for Node {
     fn drain_view(&self) -> DrainView {
-        let node = &self.services().state;
+        let services = self.services();
+        let node = &services.state;
         // Read this before the hints, so that a write finishing in between appears in one of the two.
         let under_way = node.coordinator.in_flight() as u64;
         let up = node.peers.up();
         let waiting = node.replica.hints().targets().into_iter().filter(|(store, _)| up.is_up(*store));
         let hints: Vec<HintsLeft> = waiting
-            .map(|(store, waiting)| HintsLeft {
-                node: self.services().state.layout_manager.name(store),
-                keys: waiting.keys,
-            })
+            .map(|(store, waiting)| HintsLeft { node: node.layout_manager.name(store), keys: waiting.keys })
             .collect();
+
         // After two heartbeats, every reachable peer knows about the drain.
         let announced_at = Mono(node.draining_since.load(Ordering::Acquire)) + HEARTBEAT_EVERY * 2;
         let state = if !node.is_draining() {
@@ -44,10 +43,11 @@ impl DrainAdmin for Node {
         } else {
             "drained"
         };
+
         let risks = node
             .layout_manager
             .snapshot()
-            .map(|snapshot| list_stop_risks(node, &self.services().catalog, &snapshot))
+            .map(|snapshot| list_stop_risks(node, &services.catalog, &snapshot))
             .unwrap_or_default();
         DrainView { node: node.config.node.name.clone(), state: state.into(), under_way, hints, risks }
     }
@@ -77,9 +77,11 @@ pub(crate) fn begin(node: &NodeState) {
 /// Waits until the peers know that this node is draining. A write that is forwarded to it as it stops has an unknown
 /// outcome and cannot be retried. Nothing is forwarded while every member owns every key, except atomic operations.
 pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline: Mono) {
-    let (env, Some(snapshot)) = (&node.env, node.layout_manager.snapshot()) else { return };
+    let env = &node.env;
+    let Some(snapshot) = node.layout_manager.snapshot() else { return };
     let layout = snapshot.newest();
-    let spec = snapshot.newest().spec();
+    let spec = layout.spec();
+
     let forwards = |settings: &BucketSettings| {
         settings.effective_n(layout) < layout.members().len()
             || matches!(settings.kind(), BucketKind::Linearizable | BucketKind::Cache)
@@ -89,10 +91,9 @@ pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline:
     if !may_forward || node.is_leaving.get() || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
         return;
     }
+
     let deadline = deadline.min(env.clock.now() + NOTICE_TIMEOUT);
-    while !node.peers.are_flags_known() && env.clock.now() < deadline {
-        env.clock.sleep(POLL_INTERVAL).await;
-    }
+    env.deadline(deadline).wait_until(POLL_INTERVAL, || node.peers.are_flags_known()).await;
 }
 
 /// Lists the reasons that stopping this node would make requests fail.
@@ -108,6 +109,7 @@ fn list_stop_risks(node: &NodeState, catalog: &Catalog, snapshot: &LayoutSnapsho
             .into_iter()
             .collect();
     }
+
     // Explain why members that appear to be running were not counted.
     let running = impaired_members(snapshot, &up).into_iter().filter(|member| member.impairment != Impairment::Down);
     risks.extend(running.map(|member| member.to_string()));

@@ -29,6 +29,7 @@ pub(super) async fn serve_until_admitted(services: &NodeServices) {
             node.layout_manager.set_join_state(JoinState::Serving);
             services.readiness.assess_guest();
         }
+
         node.cluster_service.ask_for_admission(&snapshot, node.is_leaving.get());
         node.env.clock.sleep(POLL_INTERVAL).await;
     }

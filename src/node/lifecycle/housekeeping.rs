@@ -22,11 +22,13 @@ pub(super) async fn run(services: Arc<NodeServices>) {
         let all = node.metrics.reads.all() + node.metrics.writes.all();
         node.busy.store(demand.record(all - answered), Ordering::Release);
         answered = all;
+
         node.publish_heartbeat_flags();
         services.layouts.observe_layouts();
         node.cache.maintain();
         node.watches.maintain();
         node.usage.maintain();
+
         node.security.policy().warn_of_expiring_tokens(now, || node.env.clock.wall());
         node.security.log_suppressed(node.env.clock.now());
         node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;

@@ -82,12 +82,14 @@ pub(super) async fn leave_fleet(
             Some("a cut kept the layout from changing, and the copy to this region's members is incomplete".into());
         evacuate(node, fleet).await
     };
+
     let has_left = node.env.timeout(timeout, leaving).await;
     if matches!(has_left, Ok(true)) {
         let _timed_out =
             node.env.timeout((began + timeout).since(node.env.clock.now()), node.cache.finish_stop()).await;
         return Ok(());
     }
+
     let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
     Err(HandOverError { timed_out_after: has_left.is_err().then_some(timeout), cause })
 }
@@ -96,9 +98,10 @@ pub(super) async fn leave_fleet(
 async fn until_evacuation_is_due(node: &NodeState, fleet: &Fleet, last_chance: Mono) {
     loop {
         node.env.clock.sleep(RETRY_DELAY).await;
-        let Some(plan) = Evacuation::plan(fleet).filter(|_| fleet.own_report().is_cut_off) else { continue };
-        if node.env.clock.now() >= last_chance || fleet.time_without_majority() >= EVACUATE_AFTER && plan.is_complete()
-        {
+        let Some(plan) = Evacuation::plan(fleet) else { continue };
+        let is_due = node.env.clock.now() >= last_chance
+            || fleet.time_without_majority() >= EVACUATE_AFTER && plan.is_complete();
+        if is_due && fleet.own_report().is_cut_off {
             return;
         }
     }
@@ -114,6 +117,7 @@ async fn evacuate(node: &NodeState, fleet: &Fleet) -> bool {
             break;
         }
     }
+
     // A receiver may stop, or the cut may heal and bring a new layout.
     while let Some(plan) = Evacuation::plan(fleet) {
         let can_succeed = plan.is_complete();
@@ -142,8 +146,9 @@ impl<'a> Departure<'a> {
             Self { services, node, began: node.env.clock.now(), was_draining: node.is_draining(), is_final: false };
         node.is_leaving.set(true);
         drain::begin(node);
+
         let has_peers = node.layout_manager.newest().is_some_and(|layout| layout.members().len() > 1);
-        if let Some(fleet) = node.fleet.as_ref().filter(|_| has_peers) {
+        if has_peers && let Some(fleet) = &node.fleet {
             join_all([Box::pin(fleet.survey()), node.env.clock.sleep(GATHER_TIME)]).await;
         }
         this
@@ -188,6 +193,7 @@ impl<'a> Departure<'a> {
                 Progress::Pointless(not_in_cluster_error())
             };
         };
+
         // A peer can report the removal before this node has fetched the layout.
         let has_handed_over = snapshot.newest().leaving().any(|member| member.store == snapshot.me);
         if !snapshot.is_member() || has_handed_over && matches!(join_state, JoinState::Refused(_)) {
@@ -195,10 +201,12 @@ impl<'a> Departure<'a> {
             self.is_final |= has_left;
             return if has_left { Progress::Left } else { Progress::Waiting };
         }
+
         if let JoinState::Refused(reason) = join_state {
             let detail = format!("this node cannot hand over its data: {reason}");
-            return Progress::Pointless(Error::refused(ErrorCode::NotServing, detail));
+            return Progress::Pointless(Error::not_serving(detail));
         }
+
         let staying = self.staying(&snapshot).len();
         if (!has_handed_over || staying == 0) && self.awaits_joiners(&snapshot, staying) {
             return Progress::Waiting;
@@ -207,6 +215,7 @@ impl<'a> Departure<'a> {
             let detail = "no other member stays in the cluster to take over this node's data";
             return Progress::Pointless(Error::refused(ErrorCode::LayoutRefused, detail));
         }
+
         if join_state != JoinState::Serving || !snapshot.view().is_complete() {
             return Progress::Waiting;
         }
@@ -224,9 +233,11 @@ impl<'a> Departure<'a> {
             }
             return Progress::Waiting;
         }
+
         if !self.are_settings_handed_over(snapshot) {
             return Progress::Waiting;
         }
+
         let leaving = self.leaving_together(snapshot).into_iter().collect();
         let Err(error) = self.services.layouts.decommission(leaving).await else { return Progress::Waiting };
         let is_overtaken = node.layout_manager.snapshot().is_none_or(|current| !current.routes_like(snapshot));
@@ -263,9 +274,11 @@ impl<'a> Departure<'a> {
     /// Returns whether a fleet should admit its waiting instances first, because too few members would be left.
     fn awaits_joiners(&self, snapshot: &LayoutSnapshot, staying: usize) -> bool {
         let node = self.node;
-        let Some(fleet) = node.fleet.as_ref().filter(|_| snapshot.reaches_majority(&node.peers.up())) else {
+        let Some(fleet) = &node.fleet else { return false };
+        if !snapshot.reaches_majority(&node.peers.up()) {
             return false;
-        };
+        }
+
         let waited = node.env.clock.now().since(self.began);
         if node.cluster_service.joiners().now().iter().all(|joiner| joiner.by_plan) {
             return staying == 0 && waited < DISCOVERY_TIME && fleet.lists_non_member(snapshot);

@@ -85,16 +85,19 @@ impl BoundListeners {
     pub(crate) fn serve(self, node: &Node) {
         let node = &node.until_rejoin();
         let services = node.services();
+        let state = &services.state;
+
         // Another member's admin listener may collect the report, even if this node has no listener.
         let reporting = node.clone();
-        node.services().state.inspector.serve_reports(move || report_of(&reporting.services()));
+        state.inspector.serve_reports(move || report_of(&reporting.services()));
         if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }
-        let spare = node.services().state.fleet.as_ref().and_then(|_| {
+
+        let spare = state.fleet.as_ref().and_then(|_| {
             self.try_clone().inspect_err(|error| warn!(%error, "this node's listeners will not survive a rejoin")).ok()
         });
-        let env = &services.state.env;
+        let env = &state.env;
         let metrics = node.metrics();
         let cluster = &node.config().cluster;
         let max_value = node.config().node.max_value;
@@ -111,26 +114,26 @@ impl BoundListeners {
             tasks: TaskTracker::new(),
             spare: Mutex::new(spare),
         });
+
         if let Some(admin) = listeners.admin_addr {
             let advertised = &node.config().node.client_address;
-            node.services().state.gossiper.advertise_admin_address(admin_address(
-                advertised,
-                listeners.client_addr,
-                admin,
-            ));
+            state.gossiper.advertise_admin_address(admin_address(advertised, listeners.client_addr, admin));
         }
+
         let kv = Arc::new(node.clone());
         let view = Arc::new(node.clone());
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = api.with_backups(Arc::new(BackupRequests(Arc::clone(&services))));
-        let api = api.with_usage(Arc::clone(&node.services().state.usage) as _);
+        let api = api.with_usage(Arc::clone(&state.usage) as _);
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
+
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));
         let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
         if let (Some(client), Some(admin)) = (listeners.client_addr, listeners.admin_addr) {
             admin_routes.connect_console(&mut client_routes, ListenAddresses { client, admin });
         }
+
         for (socket, routes, connections, limits) in [
             (self.client, client_routes, Arc::clone(&clients), listeners.clients.clone()),
             (self.admin, admin_routes, Connections::new(), listeners.admins.clone()),
@@ -140,6 +143,7 @@ impl BoundListeners {
             let stop = listeners.stop.clone();
             listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
         }
+
         #[cfg(feature = "redis")]
         if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
             let options = &node.options().redis;

@@ -39,6 +39,7 @@ impl Impairment {
         let Some(flags) = up.get(store).filter(|peer| peer.up).map(|peer| peer.flags()) else {
             return Some(Self::Down);
         };
+
         let flagged = [
             (flags.read_only, Self::DiskFailed),
             (flags.deletes_only, Self::DiskFull),
@@ -116,11 +117,13 @@ pub(super) fn describe_buckets_without_margin(
     if layout.members().len() == 1 {
         return None;
     }
+
     let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
     let buckets = std::iter::once(None).chain(configured.map(|(bucket, _)| Some(bucket)));
     let mut found =
         buckets.filter_map(|bucket| Some((bucket, level_without_margin(node, catalog, layout, bucket, stopping)?)));
     let (bucket, (name, level)) = found.next()?;
+
     let subject = bucket.map_or("a bucket with default settings".to_owned(), |bucket| format!("bucket {bucket}"));
     let others = match found.count() {
         0 => String::new(),
@@ -137,7 +140,7 @@ fn level_without_margin(
     bucket: Option<&Bucket>,
     stopping: Stopping,
 ) -> Option<(&'static str, Level)> {
-    let home = layout.region_of(node.replica.identity().store()).unwrap_or_default();
+    let home = layout.region_of(node.store()).unwrap_or_default();
     let settings = settings_of(layout, bucket);
     let BucketRules { r, w, sloppy, .. } =
         bucket.map_or_else(|| catalog.default_rules(), |bucket| catalog.rules_of(bucket));
@@ -146,6 +149,7 @@ fn level_without_margin(
     if has_fallbacks || settings.kind() == BucketKind::Cache {
         return None;
     }
+
     // All partitions have the same number of replicas.
     let owners = [owners_in_placement(layout, PartitionId(0), bucket)];
     let is_exposed = |group: &Group| match stopping {

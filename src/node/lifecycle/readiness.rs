@@ -21,7 +21,7 @@ use tracing::info;
 use super::margin::{Stopping, describe_buckets_without_margin, impaired_members};
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot, MissingMajority};
 use crate::dynamo::replica::WriteBlockReason;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::{LACKS_LAYOUT, MISSES_LAYOUT, NodeState};
 use crate::platform::env::bugs;
@@ -117,7 +117,7 @@ impl ReadinessMonitor {
     pub(crate) async fn wait(&self) -> Result<(), Error> {
         while let Err(reason) = self.check() {
             if self.node.is_draining() || matches!(self.node.join_state(), JoinState::Refused(_)) {
-                let stopped = || Error::refused(ErrorCode::NotServing, reason);
+                let stopped = || Error::not_serving(reason);
                 return Err(self.node.ensure_serving().err().unwrap_or_else(stopped));
             }
             self.node.env.clock.sleep(POLL_INTERVAL).await;
@@ -181,17 +181,23 @@ impl ReadinessMonitor {
             gaps.push(format!("{name} is a guest, and holds no replicas until the fleet can admit it"));
             return gaps;
         }
+
         let voting = || self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
         gaps.extend(self.check_replicas(&snapshot).err().or_else(voting).map(|obstacle| obstacle.to_string()));
+
         let health = self.node.replica.health();
         if health.is_read_only() || health.disk_space().is_below_reserve() {
             gaps.push("this node stores no new values, because its disk is full or has failed".into());
         }
-        let block = self.node.replica.identity().write_block_reason().filter(|_| !health.is_read_only());
-        gaps.extend(block.map(|reason| format!("this node cannot coordinate writes: {reason}")));
+        if !health.is_read_only()
+            && let Some(reason) = self.node.replica.identity().write_block_reason()
+        {
+            gaps.push(format!("this node cannot coordinate writes: {reason}"));
+        }
         if self.node.peers.clock().now().known().is_none() {
             gaps.push(UNCONFIRMED_CLOCK.into());
         }
+
         if self.node.replica.file_damage().is_some() {
             gaps.push("this node's store is damaged, and needs a salvage".into());
         }
@@ -201,6 +207,7 @@ impl ReadinessMonitor {
                 "this node cannot read {quarantined} keys until it has fetched them from the other owners"
             ));
         }
+
         gaps.extend(describe_buckets_without_margin(&self.node, &self.catalog, snapshot.newest(), Stopping::AnyNode));
         gaps
     }
@@ -226,6 +233,7 @@ impl ReadinessMonitor {
         while let Some(snapshot) = self.node.layout_manager.snapshot() {
             let readiness = self.assess_readiness(&snapshot, serving_since);
             *self.readiness.lock() = readiness.clone();
+
             let is_stalled = matches!(
                 readiness,
                 Readiness::Provisional
@@ -251,6 +259,7 @@ impl ReadinessMonitor {
         if let Some(reason) = block.filter(|reason| *reason != WriteBlockReason::ClockDrift) {
             return Readiness::Waiting(Obstacle::Blocked(reason));
         }
+
         let replicas = self.check_replicas(snapshot);
         // The members must have received the flags that match this result.
         self.node.publish_heartbeat_flags();
@@ -258,6 +267,7 @@ impl ReadinessMonitor {
             Ok(missing) => missing,
             Err(obstacle) => return Readiness::Waiting(replicas.err().unwrap_or(obstacle)),
         };
+
         let Err(obstacle) = replicas.and_then(|()| self.check_voting(snapshot)) else { return Readiness::Ready };
         let needed = self.missing_members_needed(&obstacle, snapshot, missing);
         match obstacle {
@@ -332,10 +342,13 @@ impl ReadinessMonitor {
         let has_grace = !self.breaks(bugs::READY_WITHOUT_CONTACT_GRACE);
         for member in members.iter().filter(|member| member.store != snapshot.me) {
             let Some(status) = up.get(member.store) else { return Err(Obstacle::NoContact(member.name.clone())) };
-            let process = status.hello.as_ref().filter(|_| status.up);
-            if process.is_some_and(|hello| peers.is_counted_by(hello) || self.breaks(bugs::READY_BEFORE_COUNTED)) {
+            if status.up
+                && let Some(hello) = &status.hello
+                && (peers.is_counted_by(hello) || self.breaks(bugs::READY_BEFORE_COUNTED))
+            {
                 continue;
             }
+
             // A process that cannot finish its startup answers heartbeats with this flag, but sends none.
             if status.up && !status.flags().blocks_writes() {
                 return Err(Obstacle::NotCounted(member.name.clone()));
@@ -345,6 +358,7 @@ impl ReadinessMonitor {
             }
             missing.push(member);
         }
+
         let is_isolated = !missing.is_empty() && !peers.has_reached_cluster();
         if is_isolated && let Some(error) = peers.handshakes().authentication_failure(now) {
             return Err(Obstacle::Unauthenticated(error));

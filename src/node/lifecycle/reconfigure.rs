@@ -19,6 +19,7 @@ impl Config {
         if self.cluster.secrets.is_empty() == wanted.cluster.secrets.is_empty() {
             self.cluster.secrets.clone_from(&wanted.cluster.secrets);
         }
+
         let node = &mut self.node;
         let wanted = &wanted.node;
         node.disk_reserve = wanted.disk_reserve;
@@ -55,17 +56,20 @@ impl Reloader {
     pub(crate) fn reconfigure(&self, wanted: &Config) -> Result<(), ConfigError> {
         wanted.check()?;
         let _one_by_one = self.reconfiguring.lock();
+
         let mut next = Config::clone(&self.node.current_config.load());
         let current_secrets = next.cluster.secrets.clone();
         next.apply_reloadable(wanted);
         let secrets = &next.cluster.secrets;
-        if let Some(signing_secret) = secrets.first().filter(|_| !current_secrets.is_empty())
+        if !current_secrets.is_empty()
+            && let Some(signing_secret) = secrets.first()
             && !current_secrets.contains(signing_secret)
         {
             let problem = "starts with a new secret that other nodes may not accept yet; first add it as the second line on \
              every node, then move it to the first. To correct a wrong secret, restart this node";
             return Err(ConfigError::new("cluster.secret_file", problem));
         }
+
         let changed = *secrets != current_secrets;
         let node = next.node.clone();
         self.node.current_config.store(Arc::new(next));
@@ -75,10 +79,11 @@ impl Reloader {
             self.node.transport.set_secrets(Secrets::new(&secrets));
             // A node that is not in a cluster yet derives its keys when it joins.
             let has_keys = self.node.keys.lock().is_some();
-            if let Some(layout) = self.node.layout_manager.newest().filter(|_| has_keys) {
+            if has_keys && let Some(layout) = self.node.layout_manager.newest() {
                 self.node.derive_token_keys(&layout);
             }
         }
+
         self.node.coordinator.set_max_in_flight(node.max_operations);
         self.node.coordinator.set_slow_threshold(node.slow);
         self.node.replica.health().disk_space().set_reserve(node.disk_reserve);

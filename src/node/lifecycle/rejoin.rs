@@ -35,11 +35,13 @@ pub(super) fn supervise(node: &Node, mut stores: Stores) -> Node {
     let slot = Arc::new(Slot::new(Arc::clone(&node.services())));
     let handle = Node { inner: CurrentServices::Replaceable(Arc::clone(&slot)) };
     let Host { env, supervisor } = node.host().clone();
+
     supervisor.spawn(async move {
         loop {
             env.clock.sleep(POLL_INTERVAL).await;
             let services = slot.current.load_full();
             let Some(reason) = reason_to_rejoin(&services) else { continue };
+
             warn!(why = reason, "discarding this node's data, and joining the fleet as a new member");
             shutdown::retire(&services).await;
             let store = stores.replace_in_memory();

@@ -1,6 +1,5 @@
 //! Stops a node, cleanly or as a crash would.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::stop_error::StopError;
@@ -18,20 +17,20 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StopErr
     let services = &handle.services();
     let node = &services.state;
     end_disk_faults(node);
-    let clock = Arc::clone(&node.env.clock);
-    let give_up = clock.now() + timeout;
+
+    let give_up = node.env.deadline_in(timeout);
     let must_leave = !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
     let left = match &node.fleet {
         Some(fleet) if must_leave => Box::pin(leave::leave_fleet(services, fleet, timeout)).await,
         _ => Ok(()),
     };
+
     drain::begin(node);
     #[cfg(feature = "http")]
-    super::listeners::close_listeners(services, give_up.since(clock.now())).await;
-    drain::wait_until_peers_stop_forwarding(node, give_up).await;
-    while node.coordinator.in_flight() > 0 && clock.now() < give_up {
-        clock.sleep(Duration::from_millis(5)).await;
-    }
+    super::listeners::close_listeners(services, give_up.left()).await;
+    drain::wait_until_peers_stop_forwarding(node, give_up.at).await;
+    give_up.wait_until(Duration::from_millis(5), || node.coordinator.in_flight() == 0).await;
+
     node.transport.shutdown().await;
     node.peers.close();
     let flushed = node.replica.shutdown(true).await;
@@ -52,6 +51,7 @@ pub(super) async fn retire(services: &NodeServices) {
     super::listeners::stop_serving(services, LAST_RESPONSE_TIME).await;
     // Only writing the clean shutdown marker can fail.
     let _unmarked = node.replica.shutdown(false).await;
+
     stop_tasks(node).await;
     node.cache.clear();
     node.watches.clear();
@@ -63,6 +63,7 @@ pub(crate) async fn crash(handle: &Node) {
     host.env.tasks.cancel();
     host.supervisor.shutdown().await;
     let node = &handle.services().state;
+
     end_disk_faults(node);
     #[cfg(feature = "http")]
     super::listeners::close_listeners(&handle.services(), LAST_RESPONSE_TIME).await;

@@ -114,6 +114,7 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
         catalog,
         bucket_changes,
     });
+
     state.env.tasks.spawn(join_and_serve(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::run(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::monitor_disk(Arc::clone(&state)));
@@ -129,6 +130,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     // A rejoin stops these tasks, but not those of the transport.
     let env = if is_fleet { Env { tasks: host.env.tasks.child(), ..host.env } } else { host.env };
     config.check()?;
+
     let metrics = Arc::new(Metrics::new());
     let Config { cluster, node } = &config;
     let storage: Arc<dyn Storage> = match node.record_cache {
@@ -137,6 +139,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     };
     // Check the partition count before any per-partition state is written.
     check_partition_count(&*storage, cluster.partitions)?;
+
     let identity = Arc::new(Identity::open(Arc::clone(&storage), &env)?);
     let options = replica_options(&config);
     let replica = Replica::start(&env, storage, Arc::clone(&identity), &metrics, &options)?;
@@ -145,6 +148,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         // A refused transfer would lose a leaving member's data, and keep out the joiners that could make room.
         replica.health().disk_space().admit_all_repairs();
     }
+
     let hello = hello(&config, is_fleet, &identity);
     let drift = cluster.max_clock_drift;
     let peers = Peers::new(&env, Arc::clone(&transport), replica.clone(), hello, Arc::clone(&metrics), drift)?;
@@ -157,6 +161,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let coordinator =
         Coordinator::new(&env, replica.clone(), peers.clone(), layout_manager.clone(), Arc::clone(&metrics), limits);
     coordinator.limit_record_memory(node_options.resources.responses);
+
     let auto_join = Setting::from(node.auto_join);
     let options = bootstrap_options(&config, &identity, auto_join.clone());
     let memory = is_fleet.then_some(&fleet_memory);
@@ -167,6 +172,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     };
     let cluster_service =
         ClusterService::with_fleet(&env, peers.clone(), layout_manager.clone(), options, memory, precautions);
+
     let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
     let gossiper = Gossiper::new(
@@ -179,15 +185,21 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         // The seeds of a fleet can lead to another history, whose gossip and layout versions mean nothing here.
         if is_fleet { Vec::new() } else { node.seeds.clone() },
     );
+
     let context = NodeContext::of(&layout_manager);
     let is_leaving = Setting::from(false);
     let fleet_watermark = is_fleet.then_some(fleet_memory.cache_watermark);
-    let fleet =
-        is_fleet.then(|| Fleet::new(&context, &cluster_service, node_options.fleet, is_leaving.clone(), fleet_memory));
+    let fleet = if is_fleet {
+        Some(Fleet::new(&context, &cluster_service, node_options.fleet, is_leaving.clone(), fleet_memory))
+    } else {
+        None
+    };
+
     let cache = Cache::new(&context, &buckets, &node_options.cache, fleet_watermark)?;
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
     let gossip = Arc::new(gossiper.clone());
+
     data.serve_relayed_writes();
     coordinator.serve_ranges();
     coordinator.serve_extended_writes();
@@ -195,6 +207,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     predecessors::serve(&coordinator);
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);
+
     names::serve(&context);
     stranded::serve(&context);
     survey::serve(&context);
@@ -207,10 +220,12 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     if is_fleet {
         folding::start(&context, &coordinator, &worker_registry, config.cluster.idempotency_window);
     }
+
     let inspector = Inspector::new(&context, &gossiper, &cache);
     let timing = coordinator.clone();
     let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
     let usage = Usage::start(&context, &buckets, &cache, meter);
+
     peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
     Ok(NodeState {
         env,
@@ -257,8 +272,9 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
 async fn join_and_serve(services: Arc<NodeServices>) {
     let node = &services.state;
     let Some(layout) = node.cluster_service.enter(node.fleet.as_ref()).await else { return };
-    let me = node.replica.identity().store();
+    let me = node.store();
     node.derive_token_keys(&layout);
+
     // This comes first, because the node may be removed before it has reached any member.
     node.fleet.iter().for_each(Fleet::begin);
     let others: Vec<StoreId> =
@@ -266,36 +282,25 @@ async fn join_and_serve(services: Arc<NodeServices>) {
     if !announce_address(node).await {
         return;
     }
-    let mut rejections = Rejections::new(node.env.clock.now());
-    loop {
-        match node.peers.check_identity(&others, rejections.reason_without_answers(node.env.clock.now())).await {
-            Ok(None) => break,
-            Ok(Some(reason)) => {
-                rejections.record(&reason, node.env.clock.now());
-                // The conflict may be with this node's previous process, which its peers have not yet marked down.
-                node.replica.identity().block_writes(WriteBlockReason::Impostor);
-                node.layout_manager.set_join_state(JoinState::Waiting(format!("a member rejects this node: {reason}")));
-                node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
-            }
-            Err(ReplicaError::Overloaded) => node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await,
-            Err(error) => {
-                error!(fault = %error, "startup failed; this node will not serve requests");
-                return node.layout_manager.set_join_state(JoinState::Refused(error.to_string()));
-            }
-        }
+    if let Err(error) = wait_until_accepted(node, &others).await {
+        error!(fault = %error, "startup failed; this node will not serve requests");
+        return node.layout_manager.set_join_state(JoinState::Refused(error.to_string()));
     }
-    node.replica.identity().unblock_writes(WriteBlockReason::Impostor);
+
     node.peers.watch_members();
     node.layout_manager.drive();
     guest::serve_until_admitted(&services).await;
+
     node.gossiper.begin();
     let gossiper = node.gossiper.clone();
     node.buckets.start_sync(move || gossiper.snapshot(), node.gossiper.watch());
+
     // This cannot fail, because startup runs once.
     let _ = node.workers.set(Workers::start(node));
     // The configuration may have been reloaded during startup.
     configure_workers(node);
     node.publish_heartbeat_flags();
+
     confirmation::read_at_startup(node).await;
     // The limits must apply to the first request.
     node.usage.maintain();
@@ -307,6 +312,28 @@ async fn join_and_serve(services: Arc<NodeServices>) {
 
     info!(name = node.config.node.name, "serving");
     futures_util::future::join(services.readiness.run(), confirmation::run(node)).await;
+}
+
+/// Checks this node's identity with the other members, until none of them rejects it.
+async fn wait_until_accepted(node: &NodeState, others: &[StoreId]) -> Result<(), ReplicaError> {
+    let mut rejections = Rejections::new(node.env.clock.now());
+    loop {
+        match node.peers.check_identity(others, rejections.reason_without_answers(node.env.clock.now())).await {
+            Ok(None) => break,
+            Ok(Some(reason)) => {
+                rejections.record(&reason, node.env.clock.now());
+                // The conflict may be with this node's previous process, which its peers have not yet marked down.
+                node.replica.identity().block_writes(WriteBlockReason::Impostor);
+                node.layout_manager.set_join_state(JoinState::Waiting(format!("a member rejects this node: {reason}")));
+            }
+            Err(ReplicaError::Overloaded) => {}
+            Err(error) => return Err(error),
+        }
+        node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
+    }
+
+    node.replica.identity().unblock_writes(WriteBlockReason::Impostor);
+    Ok(())
 }
 
 fn replica_options(config: &Config) -> ReplicaOptions {
@@ -372,6 +399,7 @@ fn bootstrap_options(config: &Config, identity: &Identity, auto_join: Setting<bo
         peer_address: node.peer_address.clone(),
         client_address: node.client_address.clone(),
     };
+
     // `Config::check` has already rejected invalid partition counts.
     let grid = Grid::new(cluster.partitions).unwrap_or_default();
     let default_bucket = BucketSettings { n: cluster.n, ..BucketSettings::default() };

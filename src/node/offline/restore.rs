@@ -164,6 +164,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
     if name.is_empty() {
         return Err(RestoreError::Asked("a restore needs a name; use the same one on all nodes".to_owned()));
     }
+
     let manifest = read_manifest(from)?;
     let layout = read_layout(&manifest)?;
     // The layout also has the members that a backup left out.
@@ -174,6 +175,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
         return Err(RestoreError::Asked(text));
     }
     ensure_empty(data_dir)?;
+
     let damaged = |reason: String| RestoreError::Damaged(reason);
     let seed = [manifest.id.as_bytes(), b"/", name.as_bytes()].concat();
     let restored_layouts = restored(&layout, manifest.newest, &seed, moved).map_err(|error| match error {
@@ -199,6 +201,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
         )?;
         cluster::restore(&*storage, &restored_layouts)?
     };
+
     let store = data_dir.join(STORE);
     with_path(&store, fs::rename(part.join(STORE), &store))?;
     with_path(data_dir, fs::File::open(data_dir).and_then(|directory| directory.sync_all()))?;

@@ -52,11 +52,13 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     check_owner(&data_dir.join(STORE))?;
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
+
     let staging = data_dir.join(STAGING_DIR);
     let finished = data_dir.join(SALVAGED);
     remove_if_present(&staging)?;
     remove_if_present(&finished)?;
     check_space(&*source)?;
+
     let copied = build_copy(&*source, &layout, &staging, &finished);
     remove_if_present(&staging)?;
     let has_peers = layout.members().len() > 1;
@@ -98,6 +100,7 @@ fn build_copy(
         crate::dynamo::replica::Reserve::default(),
         None,
     )?;
+
     let counts = copy_readable(source, &*target, layout.grid())?;
     target.maintenance().map_or(Ok(()), Maintenance::flush_buffers)?;
     drop(target);

@@ -31,6 +31,7 @@ pub(crate) fn verify_snapshot(part: &Path, scratch: &Path) -> Verification {
         Ok(manifest) => found.problems.extend(read_layout(found.manifest.insert(manifest)).err()),
         Err(error) => found.problems.push(error),
     }
+
     let files = listed_files(part).unwrap_or_else(|error| {
         found.problems.push(error.into());
         Vec::new()
@@ -41,6 +42,7 @@ pub(crate) fn verify_snapshot(part: &Path, scratch: &Path) -> Verification {
             Err(error) => found.problems.push(error.into()),
         }
     }
+
     if found.problems.is_empty() {
         let names = files.iter().map(|(name, _)| name.as_str());
         found.problems.extend(read_records(part, names, scratch).err().map(Into::into));

@@ -55,6 +55,7 @@ impl Kv for Node {
             let described = describe::write(&request);
             let max_delay = described.max_delay;
             let arrived = (!max_delay.is_zero()).then(|| clock.now());
+
             observe(&services.state, described, metric, request.options.explain, move |trace| {
                 if let Some(delay) = arrived.map(|at| clock.now().since(at)) {
                     request.options.timeout -= delay.min(max_delay);
@@ -189,7 +190,7 @@ impl AtomicKv for Node {
         Box::pin(async move {
             let services = self.services();
             let mut observation = Observation::of_operation(&services.state, Metric::at_quorum(body.is_read_only()));
-            let mut result = transactions::run(&self.services().requests.atomic, bucket, body, options).await;
+            let mut result = transactions::run(&services.requests.atomic, bucket, body, options).await;
             observation.end(&mut result, false);
             result
         })
@@ -209,6 +210,7 @@ impl AtomicKv for Node {
         let services = self.services();
         // Pages would close the rest of a bucket that a fleet's loss has partly closed.
         let is_open = || StoreAccess::at_majority(false, 0).admit(&services.state, &id.bucket, None).is_ok();
+
         if backlog.is_due()
             && services.catalog.is_linearizable(&id.bucket)
             && self.has_transactions(&id.bucket)

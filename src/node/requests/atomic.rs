@@ -13,7 +13,7 @@ use crate::datatypes::atomic::{Action, Applied, Operation, Register};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{Error, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
@@ -38,9 +38,11 @@ impl AtomicRequests {
             let cache = self.node.cache.bucket(&id.bucket).ok_or_else(|| not_atomic_error(id))?;
             check_cached_operation(&self.node, &cache, id, &plan)?;
         }
+
         let registers = Registers::new(&self.node.transactor, id.bucket.clone(), plan.timeout);
         let access = StoreAccess::at_majority(plan.operation.is_read(), plan.durable);
         let admitted = access.admit_key(&self.node, id)?;
+
         let result = registers.with(plan.durable, plan.trace).apply(id, plan).await?;
         admitted.confirm()?;
         Ok(result)
@@ -66,10 +68,12 @@ impl AtomicRequests {
         self.node.ensure_serving()?;
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
+
         if is_weak && options.floor.is_none() {
             let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
             let found = self.node.coordinator.get(id, options, None).await?;
             admitted.confirm()?;
+
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
             let now = self.node.peers.clock().time_to_read(found.object.as_deref(), options.timeout).await?;
             state.entry.take_if(|entry| entry.is_expired(now));
@@ -77,6 +81,7 @@ impl AtomicRequests {
             let answer = read.into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
             return Ok(answer.without_version());
         }
+
         let plan = AtomicPlan {
             operation: Operation::new(Action::Read),
             level: if is_weak { Level::Quorum } else { options.r },
@@ -85,6 +90,7 @@ impl AtomicRequests {
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
+
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
         let applied = elements::assemble(self, id, applied, options.timeout).await?;
         Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
@@ -97,6 +103,7 @@ impl AtomicRequests {
     ) -> Result<WriteAnswer, Error> {
         self.node.ensure_serving()?;
         check_replacement(self, &mut request).await?;
+
         let id = &request.id;
         let options = &request.options;
         if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
@@ -105,8 +112,9 @@ impl AtomicRequests {
             return Err(not_atomic_error(id));
         } else if request.expiry_change() != ExpiryChange::Replace && options.ttl == Lifetime::Forever {
             let detail = format!("every value in cache bucket {} expires; use a ttl other than never", id.bucket);
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
+
         let operation = request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?;
         let plan = AtomicPlan {
             operation: Operation { first_attempt, ..operation },
@@ -116,12 +124,14 @@ impl AtomicRequests {
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
+
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
         if applied.replayed {
             self.node.metrics.quorum.replays.inc();
         }
+
         let explain = with_trace_id(options.trace, explain);
-        request.into_answer(applied, counted, explain, self.node.peers.clock().now().estimate())
+        request.into_answer(applied, counted, explain, self.node.estimated_time())
     }
 }
 
@@ -130,7 +140,7 @@ fn reject_sloppy(sloppy: bool, bucket: &Bucket) -> Result<(), Error> {
         let detail = format!(
             "bucket {bucket} is linearizable, so fallbacks cannot stand in for its replicas; omit sloppy and w"
         );
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     Ok(())
 }

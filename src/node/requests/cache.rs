@@ -14,7 +14,7 @@ use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
 use crate::kv::context_read::{implies, readable, without_waiting_for_repair};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
+    ContextToken, Error, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
     WriteRequest, check_write, open_floor,
 };
 use crate::node::buckets::catalog::Catalog;
@@ -43,8 +43,10 @@ impl CacheRequests {
     }
 
     pub(super) fn read_locally(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
-        let is_serving = !self.node.is_draining() && !self.node.peers.degradation().misses_layout();
-        is_serving.then(|| self.node.cache.read_local(bucket, &id.key, options.floor.as_ref()))?
+        if self.node.is_draining() || self.node.peers.degradation().misses_layout() {
+            return None;
+        }
+        self.node.cache.read_local(bucket, &id.key, options.floor.as_ref())
     }
 
     pub(super) fn read(
@@ -58,12 +60,14 @@ impl CacheRequests {
         if let Some(hit) = self.read_locally(&bucket, &id, &options) {
             return Box::pin(ready(Ok(hit)));
         }
+
         Box::pin(async move {
             self.node.wait_while_paused().await;
             ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
             if let Some(read) = cache.read(&bucket, &id.key, &options, on_miss).await? {
                 return Ok(read);
             }
+
             let answer = self.read_backing(&bucket, &id, options).await?;
             let status = CacheStatus { outcome: CacheOutcome::Loaded, age: Duration::ZERO };
             Ok(CacheRead { answer, status: Some(status), lease: None })
@@ -102,6 +106,7 @@ impl CacheRequests {
         }
         let Some(keys) = self.node.token_keys() else { return };
         let Ok((generation, _)) = open_floor(&keys, stored, &answer.floor) else { return };
+
         let mut shown = VersionVector::new();
         shown.add(latest.dot);
         answer.context = ContextToken(keys.sign_both(stored, generation, &shown).0);
@@ -114,8 +119,9 @@ impl CacheRequests {
         let layout = bucket.layout();
         let Some(backing) = bucket.backing().filter(|backing| layout.settings(backing).kind().can_back_cache()) else {
             let detail = format!("cache bucket {} is no longer backed by a store bucket; create it again", id.bucket);
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         };
+
         let level = match (level, layout.settings(backing).n_in(&bucket.region)) {
             (Level::LocalOne, 0) => Level::One,
             (Level::LocalQuorum, 0) => Level::Quorum,
@@ -134,12 +140,14 @@ impl CacheRequests {
         let Some(bucket) = self.node.cache.bucket(&request.id.bucket) else {
             return self.write_and_invalidate(request, first_attempt, None, rules).await;
         };
+
         let is_delete = request.is_delete();
         let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
         if patch.is_none() {
             check_write(value.as_ref(), &options, rules.max_value)?;
         }
+
         if bucket.backing().is_some() {
             let (stored, w) = self.backing_request(&bucket, id, options.w)?;
             let mut rules = self.catalog.rules_of(&stored.bucket);
@@ -147,28 +155,30 @@ impl CacheRequests {
             if rules.blind_writes == BlindWrites::Sibling {
                 rules.blind_writes = BlindWrites::Overwrite;
             }
+
             // A delete must also remove the siblings that the cache hid, and its context does not cover.
-            let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
+            let keeps_context = value.is_some() || rules.blind_writes == BlindWrites::Reject;
+            let context = if keeps_context { options.context } else { None };
             let mut options = WriteOptions { w, context, ..options };
             if is_delete {
                 options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
             }
             let options = self.with_stored_floor(&stored, options).await?;
+
             let write = WriteRequest {
-                value,
                 expires_at,
                 options,
                 patch,
                 keep_ttl,
                 lookup,
                 inherits_expiry,
-                ..WriteRequest::delete(stored)
+                ..WriteRequest::new(stored, value)
             };
             return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
         }
+
         reject_durable(options.durable, &id.bucket)?;
-        let remaining =
-            |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.clock().now().estimate().0).max(1));
+        let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.estimated_time().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
 
         let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
@@ -216,16 +226,19 @@ impl CacheRequests {
         let is_local = matches!(options.w, Level::LocalOne | Level::LocalQuorum);
         let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
         let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
+
         let needs_quorum = |quorum: Option<u32>| match options.w.number() {
             Some(w) => w >= quorum.unwrap_or(2) as usize,
             None => options.w != Level::LocalOne,
         };
+
         let floor = match self.read_stored(stored, read).await {
             Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
             Err(error) if needs_quorum(error.required) && !options.sloppy => return Err(error),
             // A weaker write stays available without a quorum.
             Err(_) => options.floor.clone(),
         };
+
         let timeout = options.timeout.saturating_sub(self.node.env.clock.now().since(began)).max(options.timeout / 4);
         Ok(WriteOptions { floor, timeout, ..options })
     }
@@ -251,14 +264,14 @@ impl CacheRequests {
 fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {
     if durable > 0 {
         let detail = format!("cache bucket {bucket} is kept only in memory; omit durable, or use a store");
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     Ok(())
 }
 
 pub(super) fn unknown_settings_error(cache: &Bucket) -> Error {
     let detail = format!("the settings of cache bucket {cache} have not reached this node; retry, or set them again");
-    Error::refused(ErrorCode::NotServing, detail)
+    Error::not_serving(detail)
 }
 
 fn ensure_cache_serving(node: &NodeState, bucket: &CacheBucket, name: &Bucket) -> Result<(), Error> {
@@ -287,7 +300,7 @@ impl CacheHost for WeakHost {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move {
-            let gone = || Error::refused(ErrorCode::NotServing, "the node stopped or the cache was deleted; retry");
+            let gone = || Error::not_serving("the node stopped or the cache was deleted; retry");
             let host = self.0.upgrade().ok_or_else(gone)?;
             let bucket = host.node.cache.bucket(&id.bucket).ok_or_else(gone)?;
             let sloppy = host.catalog.rules_of(&id.bucket).sloppy;

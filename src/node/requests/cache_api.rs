@@ -8,7 +8,7 @@ use super::observation::observe;
 use crate::kv::cache::{CacheKv, CacheRead, Lease, LeaseUpdate, OnMiss};
 use crate::kv::keyspace::{KeyRange, Keys, Keyspace as _};
 use crate::kv::usage::{Effect, Request, Target};
-use crate::kv::{Error, ErrorCode, ListCursor, ListOptions, ListRange, ReadOptions, WriteOptions, check_write};
+use crate::kv::{Error, ListCursor, ListOptions, ListRange, ReadOptions, WriteOptions, check_write};
 use crate::node::Node;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::request::{Metering, RequestContext};
@@ -31,6 +31,7 @@ impl CacheKv for Node {
                 let options = WriteOptions { ttl: *ttl, ..WriteOptions::default() };
                 check_write(Some(value), &options, services.catalog.rules_of(&id.bucket).max_value)?;
             }
+
             let bytes = if let LeaseUpdate::Fill(value, _) = &update { value.bytes.len() } else { 0 };
             let request = describe::on_key("update lease", Effect::Write, &id);
             let request = Request { sent: request.sent + bytes, ..request };
@@ -50,12 +51,10 @@ impl CacheKv for Node {
         self.with_services(move |services| {
             let request =
                 Request { trace: options.trace, ..Request::new("cached keys", Effect::Read, &bucket, Target::Bucket) };
+
             let list = async move {
                 if bounds.delimiter.is_some() {
-                    return Err(Error::refused(
-                        ErrorCode::BadParameter,
-                        "cached keys have no folders; remove delimiter",
-                    ));
+                    return Err(Error::bad_parameter("cached keys have no folders; remove delimiter"));
                 }
 
                 let after = bounds.resume_after(&bucket, &options)?;
@@ -63,8 +62,9 @@ impl CacheKv for Node {
                 services.state.ensure_serving()?;
                 let Some(cache) = services.state.cache.bucket(&bucket) else {
                     let detail = format!("{bucket} is not a cache; list /v1/buckets/{bucket}/keys instead");
-                    return Err(Error::refused(ErrorCode::BadParameter, detail));
+                    return Err(Error::bad_parameter(detail));
                 };
+
                 let range = KeyRange { after, prefix: options.prefix, limit: options.limit };
                 let Keys { mut keys, mut resume_after } =
                     services.state.cache.list(&cache, &range, &bounds, options.timeout).await?;
@@ -73,6 +73,7 @@ impl CacheKv for Node {
                     keys.truncate(range.limit);
                     resume_after = keys.last().cloned();
                 }
+
                 let cursor = resume_after.map(|position| bounds.cursor_after(&bucket, &range.prefix, position));
                 Ok((keys.into_iter().map(|position| bounds.key_at(position)).collect(), cursor))
             };

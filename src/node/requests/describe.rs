@@ -49,6 +49,7 @@ pub(crate) fn read(id: &ObjectId, options: &ReadOptions) -> Request {
 pub(crate) fn write(request: &WriteRequest) -> Request {
     let has_version = matches!(request.condition, Some(Condition::Version(_)));
     let max_delay = if has_version { MAX_DELAY.min(request.options.timeout / 2) } else { Duration::ZERO };
+
     let (verb, effect, bytes) = match (&request.patch, &request.value) {
         (Some(Patch::Update(update)), _) => {
             ("patch", if update.adds() { Effect::Write } else { Effect::Remove }, update.size() as usize)
@@ -59,6 +60,7 @@ pub(crate) fn write(request: &WriteRequest) -> Request {
         (None, Some(value)) => ("put", if has_version { Effect::Replace } else { Effect::Write }, value.bytes.len()),
         (None, None) => ("delete", Effect::Remove, 0),
     };
+
     let on_key = on_key(verb, effect, &request.id);
     Request {
         sent: on_key.sent + bytes,
@@ -88,6 +90,7 @@ pub(crate) fn transaction(request: &TransactionRequest) -> Request {
         effect = effect.max(own);
         sent += key.as_bytes().len() + bytes;
     }
+
     let keys = request.operations.iter().map(|(key, _)| key).chain(request.conditions.iter().map(|(key, _)| key));
     let target = Target::of_keys(keys.map(|key| key.as_bytes()));
     Request { sent, trace: request.trace, ..Request::new("transaction", effect, &request.bucket, target) }

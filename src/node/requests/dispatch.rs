@@ -23,7 +23,7 @@ use crate::features::feed::FeedHost;
 use crate::kv::cache::{CacheRead, OnMiss, not_a_cache_error};
 use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
-use crate::kv::{ErrorCode, Outcome, Patch};
+use crate::kv::{Outcome, Patch};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::confirmation;
@@ -70,6 +70,7 @@ impl Requests {
         if let Some(hit) = cache.as_ref().and_then(|cache| self.quick_hit(cache, &id, &options)) {
             return Box::pin(ready(Ok(from_cache(hit))));
         }
+
         let metric = cache.is_none().then_some(Metric::Read(options.r));
         observe(&self.node, describe::read(&id, &options), metric, options.explain, move |trace| {
             let options = ReadOptions { trace, ..options };
@@ -91,14 +92,13 @@ impl Requests {
         if !is_plain || options.explain || are_spans_enabled() {
             return None;
         }
-        let read = self.caches.read_locally(cache, id, options);
-        if let Some(hit) = &read {
-            let key = id.key.as_bytes();
-            let bytes = (key.len() + hit.bytes()) as u64;
-            meter.count_hits(&id.bucket, 1, bytes);
-            meter.sample_hit(&id.bucket, key, bytes);
-        }
-        read
+
+        let hit = self.caches.read_locally(cache, id, options)?;
+        let key = id.key.as_bytes();
+        let bytes = (key.len() + hit.bytes()) as u64;
+        meter.count_hits(&id.bucket, 1, bytes);
+        meter.sample_hit(&id.bucket, key, bytes);
+        Some(hit)
     }
 
     pub(super) async fn read_store<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
@@ -112,12 +112,13 @@ impl Requests {
 
     /// Answers a client's write. Waits while its bucket is fenced, and repeats it if the bucket was created meanwhile.
     pub(crate) async fn write_when_unfenced(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
-        request.check(|| self.node.peers.clock().now().estimate())?;
+        request.check(|| self.node.estimated_time())?;
         let first_attempt = match request.options.idempotency_key {
             Some(_) => retry::first_attempt(&self.node, request.retry_age, &mut request.options.timeout).await,
             None => None,
         };
         self.node.wait_while_paused().await;
+
         let fences = WriteFences(&self.node.layout_manager);
         let clock = &self.node.env.clock;
         let deadline = clock.now() + request.options.timeout;
@@ -131,20 +132,26 @@ impl Requests {
                 }
                 request.options.timeout = deadline.since(clock.now());
             }
+
             // If the bucket is created meanwhile, the write may need another service.
             let unconfigured_in =
                 self.node.layout_manager.newest().filter(|layout| !layout.settings(bucket).is_configured());
             let retry = unconfigured_in.map(|layout| (layout, request.clone()));
             let result = self.dispatch_write(request, first_attempt).await;
+
             let was_refused = result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
             let is_hidden = result.as_ref().is_err_and(HiddenWrite::is_cause_of);
             was_hidden |= is_hidden;
-            if let Some((_, copy)) = retry.as_ref().filter(|_| is_hidden) {
+            if is_hidden && let Some((_, copy)) = &retry {
                 // The coordinator may have learned of the creation first. If this node does not in time, it gives up.
                 let _ = fences.wait(&copy.id.bucket, || deadline).await;
             }
-            match retry.filter(|_| (was_refused || is_hidden) && clock.now() < deadline) {
-                Some((layout, copy)) if fences.check_routing(&copy.id.bucket, &layout).is_err() => request = copy,
+
+            let may_retry = (was_refused || is_hidden) && clock.now() < deadline;
+            match retry {
+                Some((layout, copy)) if may_retry && fences.check_routing(&copy.id.bucket, &layout).is_err() => {
+                    request = copy
+                }
                 _ if was_hidden => return result.map_err(HiddenWrite::client_error),
                 _ => return result,
             }
@@ -176,6 +183,7 @@ impl Requests {
             wait.await?;
             request.options.timeout = deadline.since(self.node.env.clock.now());
         }
+
         let kind = self.catalog.kind_of(&request.id.bucket);
         if kind == Some(BucketKind::Cache) {
             self.wait_for_cache_settings(&mut request).await;
@@ -183,6 +191,7 @@ impl Requests {
             self.node.ensure_serving()?;
             return Err(not_a_cache_error(&request.id.bucket));
         }
+
         if request.is_touch() {
             releases::check_no_member_is_older(&self.node, "touch", Release::TOUCH)?;
         }
@@ -225,7 +234,7 @@ impl Requests {
         if matches!(cache.source, Source::Origin(_)) {
             let detail =
                 format!("cache bucket {} has an origin, so it supports neither touch nor keep_ttl", request.id.bucket);
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
         Ok(cache.source == Source::Callers)
     }

@@ -21,11 +21,8 @@ pub(super) async fn assemble(
     read: Applied,
     timeout: Duration,
 ) -> Result<Applied, Error> {
-    atomic
-        .node
-        .collections
-        .assemble(&atomic.locks, id, timeout, read, || atomic.catalog.rules_of(&id.bucket).max_value)
-        .await
+    let max_value = || atomic.catalog.rules_of(&id.bucket).max_value;
+    atomic.node.collections.assemble(&atomic.locks, id, timeout, read, max_value).await
 }
 
 fn check_bucket(atomic: &AtomicRequests, id: &ObjectId) -> Result<u64, Error> {
@@ -44,22 +41,19 @@ pub(super) async fn read(
     timeout: Duration,
 ) -> Result<ElementPage, Error> {
     let max_value = check_bucket(atomic, &id)?;
-    let invalid = || Error::refused(ErrorCode::BadParameter, "the cursor is not one that a page of elements returned");
+    let invalid = || Error::bad_parameter("the cursor is not one that a page of elements returned");
     let position = cursor.map(|cursor| from_base64(&cursor).ok_or_else(invalid)).transpose()?;
+
     let gone = || {
         let detail = format!("{id} has no Redis collection, or no longer the one of the cursor");
         Error::refused(ErrorCode::PreconditionFailed, detail)
     };
     let found = atomic.apply_at_quorum(&id, Operation::new(Action::Read), timeout).await?;
     let read_part = |entry: &Entry, pages: &Pages| parts::read(entry, position.as_deref(), pages, max_value);
-    let part = atomic
-        .node
-        .collections
-        .read(&atomic.locks, &id, timeout, found.entry.as_ref().ok_or_else(gone)?, found.version, read_part)
-        .await?
-        .0
-        .flatten()
-        .ok_or_else(gone)?;
+    let entry = found.entry.as_ref().ok_or_else(gone)?;
+    let (part, _) = atomic.node.collections.read(&atomic.locks, &id, timeout, entry, found.version, read_part).await?;
+    let part = part.flatten().ok_or_else(gone)?;
+
     let value = Value { meta: Default::default(), ..value_of(part.entry) };
     Ok(ElementPage { value, count: part.count as u64, cursor: part.next.map(|next| to_base64(&next)) })
 }
@@ -72,13 +66,15 @@ pub(super) async fn append(
     timeout: Duration,
 ) -> Result<(), Error> {
     let max_value = check_bucket(atomic, &id)?;
+
     let content_type = value.content_type.as_deref();
     locks::check_available(&atomic.node, &id.bucket)?;
     let value_type = ValueType::of(content_type);
     if is_summary(content_type) || !parts::is_valid(value_type, &value.bytes) {
         let detail = "the elements must be a Redis collection in JSON, with the content type of its type";
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
+
     let part = (value_type, &value.bytes[..]);
     let offset = usize::try_from(offset).unwrap_or(usize::MAX);
     atomic.node.collections.append(&atomic.locks, &id, part, offset, max_value, timeout).await?.map_err(|rejection| {

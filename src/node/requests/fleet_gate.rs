@@ -2,7 +2,7 @@
 //!
 //! A request is checked again when it ends, because the node may have been paused, or have learned of a loss, meanwhile.
 
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
+use crate::kv::{Error, Outcome, ReadOptions, WriteOptions};
 use crate::node::state::NodeState;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
@@ -49,8 +49,9 @@ impl StoreAccess {
     ) -> Result<Admitted<'a>, Error> {
         if self.durable > 0 && node.fleet.is_some() {
             let detail = "a fleet keeps its data only in memory; omit durable, or use members with disks";
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
+            return Err(Error::bad_parameter(detail));
         }
+
         let admitted = Admitted { access: self, node, bucket, key };
         admitted.check()?;
 

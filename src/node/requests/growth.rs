@@ -31,16 +31,19 @@ fn size_of_entry(node: &NodeState, id: &ObjectId, entry: &Entry) -> u64 {
 pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut WriteRequest) -> Result<(), Error> {
     let (Some(Condition::Version(version)), Some(value)) = (request.condition, &request.value) else { return Ok(()) };
     let Some(quota) = atomic.node.usage.meter.reached_quota(&request.id.bucket) else { return Ok(()) };
+
     let clock = &atomic.node.env.clock;
     let began = clock.now();
     let read = atomic.apply_at_quorum(&request.id, Operation::new(Action::Read), request.options.timeout / 2);
     let current = Box::pin(read).await?;
+
     let old_size = current.entry.map_or(0, |entry| size_of_entry(&atomic.node, &request.id, &entry));
     let new_size = stored_size(&atomic.node, &request.id, &value.bytes, value.content_type.as_deref());
     // With another version, the write fails its condition or is a repeat.
     if current.version == version && old_size < new_size {
         return Err(quota.error());
     }
+
     request.options.timeout = request.options.timeout.saturating_sub(clock.now().since(began));
     Ok(())
 }
@@ -60,7 +63,10 @@ impl<'a> WithinQuota<'a> {
 
     /// Fails if the writes of the last run were discarded.
     pub(super) fn check(self) -> Result<(), Error> {
-        self.reached.filter(|_| self.is_refused.into_inner()).map_or(Ok(()), |quota| Err(quota.error()))
+        match self.reached {
+            Some(quota) if self.is_refused.into_inner() => Err(quota.error()),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -9,12 +9,14 @@ use super::list::list_range;
 use super::observation::{Metric, Observation};
 use crate::dynamo::coordinator::{ListMode, ListPlan};
 use crate::features::cache::Source;
+use crate::features::transactions::scan_plan;
 use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
-use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS};
+use crate::kv::{Error, ErrorCode, ListCursor, ListOptions, MAX_PAGE_KEYS};
 use crate::node::Node;
 use crate::node::buckets::guard_rails;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
+use crate::platform::env::Pages;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, ListRange, Wall};
@@ -25,18 +27,20 @@ impl Keyspace for Node {
     }
 
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
-        self.services().state.ensure_serving()?;
-        let snapshot = self.services().state.layout_manager.borrow_snapshot();
+        let node = &self.services().state;
+        node.ensure_serving()?;
+        let snapshot = node.layout_manager.borrow_snapshot();
         let settings = snapshot.as_ref().map(|snapshot| snapshot.newest().settings(bucket));
         let Some(settings) = settings.filter(|settings| settings.is_configured()) else {
             return Ok(KeyspaceKind::Unconfigured);
         };
+
         Ok(match settings.kind() {
             BucketKind::Siblings => KeyspaceKind::Siblings,
             BucketKind::LastWriteWins => KeyspaceKind::LastWriteWins,
             BucketKind::Linearizable => KeyspaceKind::Linearizable,
             BucketKind::Mergeable(data_type) => KeyspaceKind::Mergeable(data_type),
-            BucketKind::Cache => match self.services().state.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
+            BucketKind::Cache => match node.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
                 Some(Source::Callers) => KeyspaceKind::Cache,
                 Some(Source::Origin(_)) => KeyspaceKind::OriginCache,
                 Some(Source::Backing(_)) => KeyspaceKind::BackedCache,
@@ -61,12 +65,15 @@ impl Keyspace for Node {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Keys, Error>> {
         Box::pin(async move {
-            let Some(cache) = self.services().state.cache.bucket(bucket) else {
-                return stored_keys(&self.services().requests, bucket, range, timeout).await;
+            let services = self.services();
+            let node = &services.state;
+            let Some(cache) = node.cache.bucket(bucket) else {
+                return stored_keys(&services.requests, bucket, range, timeout).await;
             };
-            self.services().state.wait_while_paused().await;
-            self.services().state.ensure_serving()?;
-            self.services().state.cache.list(&cache, range, &ListRange::default(), timeout).await
+
+            node.wait_while_paused().await;
+            node.ensure_serving()?;
+            node.cache.list(&cache, range, &ListRange::default(), timeout).await
         })
     }
 
@@ -80,8 +87,10 @@ impl Keyspace for Node {
                 let Some(after) = page.resume_after else { break };
                 range.after = after;
             }
-            let is_store = keys > 0 && self.services().state.cache.bucket(bucket).is_none();
-            let lasting = if is_store { count_lasting(&self.services().state, bucket, timeout).await? } else { 0 };
+
+            let node = &self.services().state;
+            let is_store = keys > 0 && node.cache.bucket(bucket).is_none();
+            let lasting = if is_store { count_lasting(node, bucket, timeout).await? } else { 0 };
             Ok(KeyCount { keys, expiring: keys.saturating_sub(lasting) })
         })
     }
@@ -94,27 +103,18 @@ fn incomplete_error(bucket: &Bucket) -> Error {
 
 /// Counts the keys without an expiry, which a listing at the end of time still shows.
 async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
+    let fetch = |after| async move {
+        let plan = ListPlan { keys: MAX_PAGE_KEYS, ..scan_plan(bucket.clone(), after, timeout, Wall(u64::MAX / 2)) };
+        node.coordinator.list_keys(&plan, &ListRange::default(), ListMode::OnlyKeys).await
+    };
+    let mut pages = Pages::new(Bytes::new(), fetch, |page| page.upto.clone());
+
     let mut count = 0;
-    let mut next = Some(Bytes::new());
-    while let Some(after) = next {
-        let plan = ListPlan {
-            bucket: bucket.clone(),
-            prefix: Bytes::new(),
-            after,
-            keys: MAX_PAGE_KEYS,
-            bytes: LIST_BYTES,
-            values: false,
-            r: Level::Quorum,
-            timeout,
-            trace: None,
-            now: Wall(u64::MAX / 2),
-        };
-        let page = node.coordinator.list_keys(&plan, &ListRange::default(), ListMode::OnlyKeys).await?;
+    while let Some(page) = pages.next().await? {
         if !page.gaps.is_empty() {
             return Err(incomplete_error(bucket));
         }
         count += page.keys.len();
-        next = page.upto;
     }
     Ok(count)
 }
@@ -126,6 +126,7 @@ async fn stored_keys(requests: &Requests, bucket: &Bucket, range: &KeyRange, tim
     let mut observation = Observation::of_operation(&requests.node, Metric::Listing);
     let mut result = list_range(requests, bucket, &ListRange::default(), options, ListMode::OnlyKeys).await;
     observation.end(&mut result, false);
+
     let page = result?;
     if !page.gaps.is_empty() {
         return Err(incomplete_error(bucket));

@@ -38,12 +38,17 @@ pub(super) async fn list_range(
     node.wait_while_paused().await;
     node.ensure_serving()?;
     let time = node.peers.clock().settled(options.timeout).await;
+
     // Without the time, the node can serve only a page on which no value has an expiry.
     let is_time_unknown = time.known().is_none();
     let wants_values = options.values;
     let options = ListOptions { values: wants_values || is_time_unknown, ..options };
     let mut page = list_at(requests, bucket, range, options, mode, time.earliest()).await?;
-    for key in page.keys.iter_mut().filter(|_| is_time_unknown) {
+    if !is_time_unknown {
+        return Ok(page);
+    }
+
+    for key in &mut page.keys {
         if key.view.values.iter().flatten().any(|value| value.expires_at.is_some()) {
             return Err(Error::unconfirmed_clock());
         }
@@ -70,6 +75,7 @@ async fn list_at(
     {
         Box::pin(find_missed_index(node, bucket, &query.name, options.timeout)).await?;
     }
+
     // Taken first: after a purge, a context of the older generation replaces nothing.
     let layout = node.newest_layout()?;
     let settings = layout.settings(bucket);
@@ -79,15 +85,17 @@ async fn list_at(
     });
     let query = query.transpose()?;
     let after = query.as_ref().map_or_else(|| range.resume_after(bucket, &options), |query| Ok(query.after.clone()))?;
+
     if let Some(cache) = node.cache.bucket(bucket) {
         let advice = cache.backing().map(|backing| format!(", or list {backing} for all keys")).unwrap_or_default();
         let detail = format!(
             "{bucket} is a cache bucket; GET /v1/buckets/{bucket}/cached-keys for the keys that it holds{advice}"
         );
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     let bytes = page_bytes(requests, bucket, range, &options);
     let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
+
     // The bounds of a query are terms, so only its prefix can confine it to a group.
     let is_confining = |delimiter: &u8| node.fleet.is_some() && (query.is_none() || prefix.contains(delimiter));
     let group = settings
@@ -97,6 +105,7 @@ async fn list_at(
         .and_then(|delimiter| range.common_group(&prefix, delimiter));
     let group = group.and_then(|group| Key::new(group.to_vec()).ok());
     let admitted = StoreAccess::read_at(r).admit(node, bucket, group.as_ref())?;
+
     let plan = ListPlan {
         bucket: bucket.clone(),
         prefix,
@@ -119,16 +128,19 @@ async fn list_at(
         deadline: node.env.clock.now() + timeout,
         trace,
     };
+
     if let Some(query) = &query {
         let page = Box::pin(QueryPage::build(&builder, query)).await?;
         return admitted.confirm().map(|()| page);
     }
+
     let coordinator = &node.coordinator;
     if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
         admitted.confirm()?;
         node.metrics.lists.keys.inc_by(keys.len() as u64);
         return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
     }
+
     let page = coordinator.list_keys(&plan, range, mode).await?;
     admitted.confirm()?;
     let keys = page
@@ -186,6 +198,7 @@ impl PageBuilder<'_> {
                 }
             }
         }
+
         let cursor = upto.map(|position| self.range.cursor_after(&self.plan.bucket, &self.plan.prefix, position));
         Ok(RangePage { keys, cursor, ..RangePage::default() })
     }
@@ -204,7 +217,7 @@ impl PageBuilder<'_> {
     }
 
     pub(super) fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
-        let object = found.object.as_ref().filter(|_| self.plan.values);
+        let object = if self.plan.values { found.object.as_ref() } else { None };
         let context = object.and_then(|object| {
             if object.is_register() {
                 // The coordinator gives a version that is known to be chosen as the ETag.
@@ -217,6 +230,7 @@ impl PageBuilder<'_> {
                 Some(ContextToken(self.token_keys.sign_context(&id, self.generation, object.context())))
             }
         });
+
         let view = KeyView {
             key: id.key,
             etag: ETag { digest: found.digest, expired: found.expired as usize },
@@ -231,6 +245,7 @@ impl PageBuilder<'_> {
         let id = self.id_at(position.clone())?;
         let Some(found) = found else { return Ok((position, self.read(id).await?)) };
         let mut key = self.describe(id.clone(), &found);
+
         if let Some(state) = root_state(&found) {
             let version = state.version;
             let read = elements::assemble(&self.requests.atomic, &id, state.into_read(), self.read_timeout()).await?;
@@ -251,11 +266,13 @@ impl PageBuilder<'_> {
         let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options)).await;
         observation.end(&mut result, false);
         let answer = result?;
+
         let siblings = u32::try_from(answer.siblings.len()).unwrap_or(u32::MAX);
         if siblings == 0 {
             return Ok(None);
         }
-        let context = answer.etag.filter(|_| self.plan.values).map(|_| answer.context);
+
+        let context = (self.plan.values && answer.etag.is_some()).then_some(answer.context);
         // A linearizable key that was read from a minority has no ETag. This one matches no condition.
         let etag = answer.etag.unwrap_or(ETag { digest: Digest([0; _]), expired: 0 });
         let values = self.plan.values.then(|| live(answer.siblings));

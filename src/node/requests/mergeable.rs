@@ -27,16 +27,13 @@ impl StoreRequests {
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
-        let clock = &self.node.env.clock;
+
         // The command itself keeps an expiry.
         let expiry = if request.is_touch() { ExpiryChange::Touch } else { ExpiryChange::Replace };
         let (w, sloppy) = write_level(options, expiry);
         let mut plan = WritePlan {
-            payload: Payload {
-                expires_at: request.expires_at,
-                ..command.to_payload(self.node.peers.clock().now().estimate())
-            },
-            ttl: options.ttl.within(rules.ttl).filter(|_| request.expires_at.is_none()),
+            payload: Payload { expires_at: request.expires_at, ..command.to_payload(self.node.estimated_time()) },
+            ttl: if request.expires_at.is_some() { None } else { options.ttl.within(rules.ttl) },
             supersedes: Supersedes::Tombstones,
             shown_under: None,
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
@@ -51,19 +48,20 @@ impl StoreRequests {
             sloppy,
             trace: options.trace.map(|trace| trace.id),
         };
+
         let extras = WriteExtras { first_attempt, lookup: request.lookup, expiry };
         let write = |plan| self.node.coordinator.admit_write(id, plan, extras);
-        let wrote = match context.filter(|_| command.update.uses_context()) {
+        let wrote = match context {
+            _ if !command.update.uses_context() => write(plan).await,
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
-            None if !command.update.uses_context() => write(plan).await,
             None => {
-                let deadline = clock.now() + options.timeout;
+                let deadline = self.node.env.deadline_in(options.timeout);
                 loop {
                     let (generation, context) = self.read_removal_context(&request, &plan).await?;
-                    plan.timeout = deadline.since(clock.now());
+                    plan.timeout = deadline.left();
                     let wrote = write(self.covering(plan.clone(), generation, context)).await;
                     // A busy counter can outrun its log between the read and the write.
-                    plan.timeout = deadline.since(clock.now());
+                    plan.timeout = deadline.left();
                     let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);
                     if !wrote.as_ref().is_err_and(is_outdated) || plan.timeout < options.timeout / 4 {
                         break wrote;
@@ -72,6 +70,7 @@ impl StoreRequests {
             }
         }?;
         admitted.confirm()?;
+
         let Some(object) = &wrote.object else {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };
@@ -79,6 +78,7 @@ impl StoreRequests {
         if request.is_touch() && object.siblings().iter().all(Sibling::was_never_live) {
             return Err(Error::no_value());
         }
+
         let tokens = tokens_of(&keys, id, wrote.generation, object);
         let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.clock().now().earliest());
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
@@ -93,7 +93,8 @@ impl StoreRequests {
             Some(session) if session.generation == generation => floor.seen.join(&session.seen),
             _ => {}
         }
-        let floor = Some(floor).filter(|_| !self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR));
+
+        let floor = if self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR) { None } else { Some(floor) };
         WritePlan { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
     }
 
@@ -111,6 +112,7 @@ impl StoreRequests {
             trace: request.options.trace,
             ..ReadOptions::default()
         };
+
         let found = self.node.coordinator.get(&request.id, &options, plan.floor.as_ref()).await.map_err(|error| {
             let detail = format!("could not read what to remove or replace, so nothing was written: {}", error.detail);
             Error { outcome: Outcome::NotApplied, detail, ..error }

@@ -43,6 +43,7 @@ pub(crate) fn observe<'a, T: Response>(
         let mut observation = Observation::new(node);
         let mut context = RequestContext::current();
         let meter = &node.usage.meter;
+
         if !request.max_delay.is_zero() && context.metering == Metering::New && meter.may_refuse(&context.client) {
             Box::pin(meter.admit_or_wait(
                 &context.client,
@@ -53,17 +54,20 @@ pub(crate) fn observe<'a, T: Response>(
             .await?;
             context.metering = Metering::Admitted;
         }
+
         let trace = observation.begin(context, request, metric)?;
         let mut work = run(trace);
         if let Some(((verb, bucket), trace)) = logged.zip(trace) {
             work = Box::pin(RequestSpan::to_client(&node.env, trace.id, verb, &bucket).run(work));
         }
+
         // The response stays in `work`, because a scope copies its output several times in each poll.
         let mut work = pin!(maybe_done(work));
         match &observation.usage {
             Some(usage) => usage.scope(work.as_mut()).await,
             None => work.as_mut().await,
         }
+
         let mut result = work.take_output().expect("the work has finished");
         observation.end(&mut result, explains);
         result
@@ -108,6 +112,7 @@ impl<'a> Observation<'a> {
                 return Ok(request.trace.or(context.trace.map(Trace::from)));
             }
         }
+
         self.wanted = context.timeline;
         let timeline = self.wanted.clone().unwrap_or_default();
         let usage = self.usage.insert(Metered::start(meter, context.client, request, timeline));
@@ -123,10 +128,12 @@ impl<'a> Observation<'a> {
             Ok(response) => response.explain().into_iter().flatten().for_each(|explain| self.set_quorum(explain)),
             Err(error) => error.explain.take().iter().for_each(|explain| self.set_quorum(explain)),
         }
+
         self.record(&match &*result {
             Ok(response) => Ended { outcome: response.outcome(), ..Ended::served(response.bytes()) },
             Err(error) => Ended::failed(error),
         });
+
         match result.as_mut().ok().and_then(T::explain) {
             Some(explain) if !explains => *explain = None,
             Some(explain @ None) => *explain = self.usage.as_ref().map(|usage| usage.report().explain),
@@ -156,6 +163,7 @@ impl<'a> Observation<'a> {
         if has_no_effect && RequestContext::read(|context| Some(context.is_retry)) == Some(true) {
             return;
         }
+
         let took = now.unwrap_or_else(|| self.node.env.clock.now()).since(began);
         let metrics = &self.node.metrics;
         match metric {

@@ -41,6 +41,7 @@ impl<'a> QueryPage<'a> {
         let plan = builder.plan;
         let has_time = || builder.time_left() >= plan.timeout / 2;
         let mut read = IndexRead::begin(&node.coordinator, plan, query)?;
+
         // Most results are small, and must not count toward the limit on concurrent large pages.
         let may_be_small = query.after.is_empty() && builder.range.page_size != PageSize::Large;
         let mut bytes = if may_be_small { SMALL_PAGE_BYTES } else { plan.bytes };
@@ -53,6 +54,7 @@ impl<'a> QueryPage<'a> {
                 bytes = plan.bytes;
                 continue;
             }
+
             let mut page = Self {
                 builder,
                 query,
@@ -64,6 +66,7 @@ impl<'a> QueryPage<'a> {
             };
             page.add(candidates).await?;
             node.metrics.indexes.rereads.inc_by(page.reads as u64);
+
             let is_short = page.rows.len() < plan.keys && page.bytes < plan.bytes;
             if is_short && round.is_limited_by_rows && retries < MAX_RETRIES && has_time() {
                 // Stale candidates tend to come in runs.
@@ -71,6 +74,7 @@ impl<'a> QueryPage<'a> {
                 retries += 1;
                 continue;
             }
+
             let (keys, end) = page.finish();
             let end = if node.env.buggify.injects(Bug::QueryCursorSkipsRows) { upto } else { end };
             node.metrics.lists.keys.inc_by(keys.len() as u64);
@@ -95,11 +99,13 @@ impl<'a> QueryPage<'a> {
                 candidates.push((position, ObjectId::new(plan.bucket.clone(), key), found));
             }
         }
+
         let disputed: Vec<_> =
             candidates.iter().filter(|(.., found)| found.is_none()).map(|(_, id, _)| id.clone()).collect();
         let mut reads = stream::iter(disputed).map(|id| builder.read(id)).buffered(CONCURRENT_READS);
         let mut candidates = candidates.into_iter();
         let mut parsed = 0;
+
         while let Some((position, id, found)) = candidates.next() {
             let key = match &found {
                 Some(found) => Some(builder.describe(id, found)),
@@ -110,6 +116,7 @@ impl<'a> QueryPage<'a> {
                 parsed += key.bytes();
                 self.add_rows(&position, key);
             }
+
             let has_parsed_enough = parsed >= BYTES_PER_TURN;
             if has_parsed_enough {
                 parsed = 0;
@@ -129,6 +136,7 @@ impl<'a> QueryPage<'a> {
         let bugs = &self.builder.requests.node.env.buggify;
         let mut rows = self.query.rows_of(&key);
         rows.retain(|(position, _)| self.is_settled(position));
+
         if bugs.injects(Bug::QueryDropsMovedRows) && rows.iter().all(|(position, _)| position != listed_at) {
             rows.clear();
         }
@@ -138,6 +146,7 @@ impl<'a> QueryPage<'a> {
         if rows.is_empty() {
             return;
         }
+
         for (position, row) in rows {
             self.rows.insert(position, (self.keys.len(), row));
             if self.rows.len() > self.builder.plan.keys + 1 {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::kv::Error;
 use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
-use crate::kv::{Error, ErrorCode};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
@@ -33,28 +33,33 @@ fn members_in_region(snapshot: &LayoutSnapshot) -> impl Iterator<Item = (MemberI
 
 impl RoutingSource for Node {
     fn routing_table(&self) -> Result<RoutingTable, Error> {
-        let snapshot = serving_snapshot(&self.services().state)?;
+        let node = &self.services().state;
+        let snapshot = serving_snapshot(node)?;
         // The owners in a newer layout forward requests until they have their data.
         let layout = snapshot.view().read_layout();
         let region = snapshot.region();
-        let up = self.services().state.peers.up();
+        let up = node.peers.up();
+
         let (indexes, members): (Vec<_>, Vec<_>) = members_in_region(&snapshot).unzip();
         let members = members.into_iter().map(|member| RoutingMember {
             id: member_id(layout, member.store),
             name: member.name.clone(),
-            address: self.services().state.inspector.client_address(member),
+            address: node.inspector.client_address(member),
             up: member.store == snapshot.me || up.is_up(member.store),
             degraded: up.degradation(member.store).map(|cause| cause.as_str().to_owned()),
         });
+
         let position = |owner| u16::try_from(indexes.binary_search_by_key(&owner, |index| index.0).ok()?).ok();
         let owners = |partition| {
             layout.owners_in(region, partition, u8::MAX).iter().filter_map(|owner| position(owner.0)).collect()
         };
+
         let default_n = layout.spec().default_bucket.n_in(region);
         let buckets = layout.spec().buckets.iter().map(|(name, bucket)| (name.to_string(), bucket.n_in(region)));
         let delimiters = snapshot.newest().spec().buckets.iter();
         let delimiters =
             delimiters.filter_map(|(name, bucket)| Some((name.to_string(), bucket.delimiter()?.to_string())));
+
         Ok(RoutingTable {
             group_by: delimiters.collect(),
             cluster: layout.cluster().to_string(),
@@ -85,7 +90,7 @@ impl RoutingSource for Node {
         } else {
             return Ok(());
         };
-        Err(Error::refused(ErrorCode::NotServing, detail))
+        Err(Error::not_serving(detail))
     }
 
     fn degraded_in_region(&self) -> usize {
@@ -104,7 +109,7 @@ impl RoutingSource for Node {
 
 fn serving_snapshot(node: &NodeState) -> Result<Arc<LayoutSnapshot>, Error> {
     node.ensure_serving()?;
-    let not_joined = || Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet");
+    let not_joined = || Error::not_serving("this node is not in a cluster yet");
     node.layout_manager.snapshot().ok_or_else(not_joined)
 }
 

@@ -35,6 +35,7 @@ pub(super) async fn run(
     atomic.node.ensure_serving()?;
     let admitted = StoreAccess::at_majority(body.is_read_only(), options.durable).admit(&atomic.node, bucket, None)?;
     locks::check_available(&atomic.node, bucket)?;
+
     let registers =
         Registers::new(&atomic.node.transactor, bucket.clone(), options.timeout).with_timing(options.timing);
     let registers = registers.with(options.durable, options.trace.map(|trace| trace.id));
@@ -52,7 +53,8 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
     if atomic.catalog.kind_of(bucket) != Some(BucketKind::Linearizable) {
         return Err(not_linearizable_error(bucket));
     }
-    request.check_expiries(|| atomic.node.peers.clock().now().estimate())?;
+    request.check_expiries(|| atomic.node.estimated_time())?;
+
     let mut timeout = request.timeout;
     let first_attempt = retry::first_attempt(&atomic.node, request.retry_age, &mut timeout).await;
     let mut plan = TransactionPlan::new(
@@ -64,6 +66,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
     if atomic.node.env.buggify.injects(Bug::IgnoreReceipt) {
         plan = plan.without_receipt();
     }
+
     let options = TransactionOptions { timeout, timing: Timing::Fixed, durable: request.durable, trace: request.trace };
     let body = WithinQuota::new(&atomic.node, &plan, atomic.node.usage.meter.reached_quota(bucket));
     let output = run(atomic, bucket, &body, options).await?;

@@ -31,15 +31,9 @@ impl WatchKv for Node {
                         // A read below a majority has no ETag to compare.
                         options.floor = Some(FloorToken::latest());
                     }
-                    services
-                        .state
-                        .watches
-                        .wait(
-                            self,
-                            || services.state.peers.clock().now().estimate(),
-                            KeyWait { id, until, wait, options },
-                        )
-                        .await
+
+                    let wall = || services.state.estimated_time();
+                    services.state.watches.wait(self, wall, KeyWait { id, until, wait, options }).await
                 })
             })
             .await
@@ -54,10 +48,12 @@ impl WatchKv for Node {
     ) -> BoxFuture<'_, Result<Invalidations, Error>> {
         Box::pin(async move {
             check_wait(wait)?;
-            self.services().state.wait_while_paused().await;
-            self.services().state.ensure_serving()?;
-            let invalidations = self.services().state.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
-            self.services().state.ensure_serving().and(Ok(invalidations))
+            let node = &self.services().state;
+            node.wait_while_paused().await;
+            node.ensure_serving()?;
+
+            let invalidations = node.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
+            node.ensure_serving().and(Ok(invalidations))
         })
     }
 

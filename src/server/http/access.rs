@@ -48,7 +48,10 @@ impl Request for HttpRequest<'_> {
         let path = self.0.uri.path();
         let has_key =
             ["/v1/kv/", "/v1/owners/", "/v1/replicas/", "/nodes/"].iter().any(|start| path.starts_with(start));
-        path.match_indices('/').nth(3).filter(|_| has_key).map_or(path, |(at, _)| &path[..at])
+        match path.match_indices('/').nth(3) {
+            Some((at, _)) if has_key => &path[..at],
+            _ => path,
+        }
     }
 
     fn refusal(denial: Denial) -> Problem {

@@ -497,7 +497,7 @@ fn metrics(call: &Call<'_>) -> Reply {
 }
 
 fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
-    let is_strict = call.query.boolean("strict")?.unwrap_or(false);
+    let is_strict = call.query.flag("strict")?;
     let readiness = if is_strict { call.api.node.strictly_ready() } else { call.api.node.ready() };
     match readiness {
         Ok(()) => {
@@ -505,7 +505,7 @@ fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
                 call.api.node.readiness_gaps().into_iter().fold("ok\n".to_owned(), |text, gap| text + &gap + "\n");
             Ok(typed_response(lines.into(), TEXT.media_type))
         }
-        Err(reason) => Err(Error::refused(ErrorCode::NotServing, reason).into()),
+        Err(reason) => Err(Error::not_serving(reason).into()),
     }
 }
 

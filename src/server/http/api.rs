@@ -45,13 +45,15 @@ impl RequestStart {
     /// cannot hold the `tracestate`, so this puts it into the connection's context.
     pub(super) fn trace(&self, headers: &HeaderMap) -> Option<Trace> {
         let mut given = headers::values(headers, crate::kv::wire::TRACEPARENT);
-        let one = given.next();
-        let more = given.next();
-        let theirs = one.filter(|_| more.is_none()).and_then(|given| TraceId::of_traceparent(given.as_bytes()));
+        let theirs = match (given.next(), given.next()) {
+            (Some(only), None) => TraceId::of_traceparent(only.as_bytes()),
+            _ => None,
+        };
         if let Some(parent) = theirs {
             let state = headers::values(headers, crate::kv::wire::TRACESTATE).filter_map(|line| line.to_str().ok());
             RequestContext::update(|context| context.caller = Some(CallerTrace::new(parent, state)));
         }
+
         let id = theirs.or_else(|| self.name.as_trace())?;
         Some(Trace { id, request: Some(self.name) })
     }

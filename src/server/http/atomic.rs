@@ -55,7 +55,7 @@ pub(super) async fn condition(
     let timeout = api.limits_of(&id.bucket).timeout;
     let floor = (!is_cache()).then(FloorToken::latest);
     let read = Box::pin(api.kv.get(id.clone(), ReadOptions { timeout, floor, ..ReadOptions::default() })).await?;
-    let current = read.etag.filter(|_| !read.siblings.is_empty());
+    let current = if read.siblings.is_empty() { None } else { read.etag };
     Ok(match required {
         _ if excluded.is_some_and(|tags| tags.matches(current)) => Some(Condition::NEVER),
         // A retry after the write has been applied must choose the same tag.

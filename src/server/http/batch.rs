@@ -16,6 +16,7 @@ use super::access::Caller;
 use super::api::Api;
 use super::atomic;
 use super::body;
+use super::entity_tags::is_conditional;
 use super::explain::{Explained, Explanation};
 use super::fields;
 use super::kv::{accepts_envelope, not_found, siblings_conflict};
@@ -41,7 +42,7 @@ const MAX_OPERATION_VALUES: usize = MAX_VALUES / MAX_BATCH_OPS;
 
 pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { api, caller, parts, query, body, begun, .. } = call;
-    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
+    if is_conditional(&parts.headers) {
         return Err(Problem::bad_parameter(
             "a batch takes no conditional header; set if_match or if_none_match on each operation",
         ));
@@ -364,7 +365,11 @@ fn operation(
         BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
             request.ignores_limits = extra.ignore_limits.unwrap_or(false);
-            request.value.as_ref().filter(|_| !request.ignores_limits).map(check_header_safe).transpose()?;
+            if !request.ignores_limits
+                && let Some(value) = &request.value
+            {
+                check_header_safe(value)?;
+            }
             if stores_value && request.options.ttl == Lifetime::UNSPECIFIED && expires_at.is_none() {
                 request.options.ttl = query.ttl()?;
             }

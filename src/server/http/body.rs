@@ -135,7 +135,7 @@ pub(super) async fn read_bounded<'a>(
         ReadOutcome::OverBudget => {
             drain(api, body);
             let detail = "the node has reached its memory limit for request bodies; retry later";
-            Err(Error::refused(ErrorCode::Overloaded, detail).into())
+            Err(Error::overloaded(detail).into())
         }
     }
 }

@@ -29,9 +29,9 @@ fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
 pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let admin = admin(&call)?;
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
-    let with_data = call.query.boolean("all")?.unwrap_or(false);
-    let with_statistics = call.query.boolean("statistics")?.unwrap_or(false);
-    let usage = call.api.usage.as_ref().filter(|_| with_statistics);
+    let with_data = call.query.flag("all")?;
+    let with_statistics = call.query.flag("statistics")?;
+    let usage = if with_statistics { call.api.usage.as_ref() } else { None };
     let buckets = async { if with_data { admin.all_buckets(timeout).await } else { Ok(admin.buckets()?.into()) } };
     let (all, usage) = join(buckets, OptionFuture::from(usage.map(|usage| usage.statistics(timeout)))).await;
     let mut all = all?;
@@ -49,7 +49,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
     let admin = admin(&call)?;
     let bucket = call.bucket()?;
-    if call.query.boolean("confirm")?.unwrap_or(false) {
+    if call.query.flag("confirm")? {
         admin.confirm_settings(call.timeout(CONFIRM_TIMEOUT)?).await?;
     }
 
@@ -98,7 +98,7 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 fn purge_options(call: &Call<'_>) -> Result<PurgeOptions, Problem> {
-    Ok(PurgeOptions::default().ignore_unreachable(call.query.boolean("ignore_unreachable")?.unwrap_or(false)))
+    Ok(PurgeOptions::default().ignore_unreachable(call.query.flag("ignore_unreachable")?))
 }
 
 pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {

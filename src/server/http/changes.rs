@@ -173,7 +173,7 @@ impl StreamSlot {
         let permit = Arc::clone(&api.streams).try_acquire_owned().map_err(|_| {
             api.metrics.watch.rejected.inc();
             let detail = format!("this node already has {MAX_STREAMS} change streams; retry, or use another node");
-            Problem::of_read(Error::refused(ErrorCode::Overloaded, detail))
+            Problem::of_read(Error::overloaded(detail))
         })?;
         api.metrics.watch.streams.inc();
         Ok(Self { api: Arc::clone(api), _permit: permit })

@@ -82,7 +82,7 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
     // Unlike `any`, this compiles to vector instructions.
     let is_control = |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r');
     let has_control = bytes.iter().fold(false, |found, byte| found | is_control(*byte));
-    std::str::from_utf8(bytes).ok().filter(|_| !has_control)
+    if has_control { None } else { std::str::from_utf8(bytes).ok() }
 }
 
 impl<'a> CompactPage<'a> {

@@ -111,7 +111,7 @@ impl Console {
                 let reason = |checked: Result<(), Refusal>| checked.err().map(|refusal| refusal.to_string());
                 json(&json!({
                     "needs_token": self.needs_token(),
-                    "data_refusal": reason(data).filter(|_| direct.is_none()),
+                "data_refusal": if direct.is_some() { None } else { reason(data) },
                     "client_address": direct,
                     "relay_refusal": reason(relay::check_enabled(self).and(data)),
                 }))

@@ -4,6 +4,10 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::kv::{ETag, wire};
 
+pub(super) fn is_conditional(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH)
+}
+
 pub(super) enum EntityTags {
     /// `*`, which matches any value.
     Any,
@@ -21,7 +25,8 @@ impl EntityTags {
             match std::str::from_utf8(tag).unwrap_or_default().trim() {
                 "*" => return Some(Self::Any),
                 tag => {
-                    let strong = tag.strip_prefix("W/").filter(|_| name == header::IF_NONE_MATCH).unwrap_or(tag);
+                    let strong =
+                        if name == header::IF_NONE_MATCH { tag.strip_prefix("W/").unwrap_or(tag) } else { tag };
                     listed.extend(wire::parse_etag(strong));
                 }
             }

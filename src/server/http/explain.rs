@@ -51,10 +51,12 @@ pub(super) fn add_timing(api: &Api, headers: &mut HeaderMap, started: Mono) {
 
 /// Builds a response whose JSON object has an `explain` field if the client asked for one.
 pub(super) fn json(api: &Api, request: RequestStart, body: &impl Serialize) -> Result<Reply, Problem> {
-    match request.explains.then(|| Explanation::of_report(api, request.at)).flatten() {
-        None => route_table::json(body),
-        explain => route_table::json(&Explained { body, explain }),
+    if request.explains
+        && let explain @ Some(_) = Explanation::of_report(api, request.at)
+    {
+        return route_table::json(&Explained { body, explain });
     }
+    route_table::json(body)
 }
 
 fn take_report() -> Option<Report> {

@@ -29,7 +29,7 @@ impl<B: Body> GuardedBody<B> {
     /// Counts the body against `budget` until it has been written to the socket.
     pub(super) fn tracked_by(self, budget: Option<&Arc<ResponseBudget>>) -> Self {
         let may_be_large = self.body.size_hint().upper().is_none_or(|bytes| bytes > SMALL_RESPONSE_BYTES as u64);
-        Self { budget: budget.filter(|_| may_be_large).cloned(), ..self }
+        Self { budget: if may_be_large { budget.cloned() } else { None }, ..self }
     }
 }
 

@@ -24,6 +24,7 @@ use super::params::Query;
 use super::problem::{Overloaded, Problem};
 use super::uri::object_id;
 use super::{body, codes, explain, fields, headers, negotiation};
+use crate::kv::millis;
 use crate::kv::{Error, wire};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Mono, ObjectId};
@@ -62,7 +63,11 @@ impl ShedRequest {
     pub(super) fn if_overloaded(api: &Arc<Api>, method: &str, target: &str) -> Option<Self> {
         let method = Method::from_bytes(method.as_bytes()).ok()?;
         let is_object = |rest: &str| matches!(rest.as_bytes().first(), None | Some(b'/' | b'?'));
-        let writes = is_write(&method).filter(|_| target.strip_prefix(PATH).is_some_and(is_object))?;
+        let writes = is_write(&method)?;
+        if !target.strip_prefix(PATH).is_some_and(is_object) {
+            return None;
+        }
+
         let overload = api.node.refuse_if_behind(writes).err()?;
         Some(Self { api: Arc::clone(api), method, begun: api.start_request(), overload })
     }
@@ -80,8 +85,7 @@ impl ShedRequest {
     pub(super) fn render(&self) -> Vec<u8> {
         let Self { api, method, begun, overload } = self;
         api.metrics.http.record(method.as_str(), 503, api.env.clock.now().since(begun.at));
-        let retry_after_ms =
-            overload.retry_after.map_or(0, |after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
+        let retry_after_ms = overload.retry_after.map_or(0, millis);
         let refusal = Overloaded { detail: &overload.detail, request_id: &begun.name.text(), retry_after_ms };
         refusal.render(&api.env.entropy, false, *method == Method::HEAD)
     }
@@ -98,8 +102,10 @@ pub(super) async fn route(api: &Api, connection: &Connection, request: Request<I
     let (mut parts, body) = request.into_parts();
     let method = parts.method.clone();
     let expects_continue = !body.is_end_stream() && parts.headers.contains_key(header::EXPECT);
+
     let mut body = Some(body);
     let answer = admit_request(api, connection, &mut parts, &mut body, &mut start).await;
+
     if let Some(unread) = body.filter(|body| !body.is_end_stream()) {
         body::discard_unread(api, expects_continue, Body::new(unread));
     }
@@ -120,6 +126,7 @@ async fn admit_request(
         Box::pin(pace_rejection(api, connection, parts, body.take())).await;
         return Err(overload.into());
     }
+
     let caller = Caller::authenticate(api, parts, connection.remote, None)?;
     let allowed = match parts.method {
         Method::PATCH => fields::PATCH,
@@ -129,6 +136,7 @@ async fn admit_request(
     let query = Query::of_request(parts.uri.query(), &parts.headers, allowed)?;
     let id = object_id(parts.uri.path(), PATH, query.get("key_b64"))?;
     caller.require(if writes { Right::Write } else { Right::Read }, &id.bucket)?;
+
     if query.explain()? {
         explain::start(start);
     }
@@ -136,6 +144,7 @@ async fn admit_request(
     if headers::has_lease(&parts.headers) {
         caller.require(Right::Write, &id.bucket)?;
     }
+
     api.wait_for_settings(&id.bucket).await?;
     if writes {
         let request = write::parse_write(api, &caller, id, &query, parts, start).await?;
@@ -158,7 +167,8 @@ async fn pace_rejection(api: &Api, connection: &Connection, parts: &Parts, body:
     if let Some(body) = body {
         body::discard_unread(api, expects_continue, Body::new(body));
     }
-    if let Some(early) = connection.rejection_delay(api.env.clock.now()).filter(|_| !expects_continue) {
+
+    if !expects_continue && let Some(early) = connection.rejection_delay(api.env.clock.now()) {
         connection.mark_slow_response();
         api.env.clock.sleep(early.min(max_rejection_delay(api, parts.uri.query()))).await;
     }

@@ -35,7 +35,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let api = call.api;
     let bucket = call.bucket()?;
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
-    let is_count = call.query.boolean("count")?.unwrap_or(false);
+    let is_count = call.query.flag("count")?;
     let (options, limit) = call.query.list_options(by_line || is_count)?;
     if is_count && options.values {
         return Err(Problem::bad_parameter("a count has no values; remove count or values"));
@@ -46,7 +46,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let is_read = range.index.is_some() || range.is_in_one_group(&options, group_by(api, &bucket));
     let r = if is_read { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
     let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
-    let is_compact = call.query.boolean("compact")?.unwrap_or(false);
+    let is_compact = call.query.flag("compact")?;
     let to_head = call.parts.method == Method::HEAD;
     let begun = call.begun;
     drop(call);

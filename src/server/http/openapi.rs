@@ -192,7 +192,7 @@ impl Schemas {
 
     fn success_response(&mut self, answer: &Success, endpoint: &Endpoint) -> Value {
         let path = endpoint.path;
-        let explained = fields::EXPLAIN_RESPONSE_HEADERS.iter().filter(|_| endpoint.parameters.contains(&"explain"));
+        let explained = if endpoint.parameters.contains(&"explain") { fields::EXPLAIN_RESPONSE_HEADERS } else { &[] };
         let specs = fields::COMMON_RESPONSE_HEADERS.iter().chain(answer.headers).chain(explained);
         let description = if answer.description.is_empty() { "success" } else { answer.description };
         let mut response = json!({"description": description, "headers": headers(specs)});

@@ -84,7 +84,10 @@ impl OptionHeader<'_> {
             return text.parse::<Lifetime>().map(Meaning::Ttl).map_err(|error| invalid(&error));
         }
         let level = text.parse::<Level>().map_err(|error| invalid(&error))?;
-        Ok(level.number().filter(|_| level != Level::Any).map_or(Meaning::Level(level), Meaning::Replicas))
+        Ok(match level.number() {
+            Some(count) if level != Level::Any => Meaning::Replicas(count),
+            _ => Meaning::Level(level),
+        })
     }
 
     fn check_agrees(&self, other: &str, value: &str) -> Result<(), Problem> {

@@ -104,6 +104,11 @@ impl<'a> Query<'a> {
         self.parsed(name, parse::boolean)
     }
 
+    /// Returns a boolean that is false by default.
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        Ok(self.boolean(name)? == Some(true))
+    }
+
     fn level(&self, own: &str, default: Level) -> Result<Level, Problem> {
         let mut level = default;
         for name in ["consistency", own] {
@@ -133,7 +138,7 @@ impl<'a> Query<'a> {
     }
 
     pub(super) fn explain(&self) -> Result<bool, Problem> {
-        Ok(self.boolean("explain")?.unwrap_or(false))
+        self.flag("explain")
     }
 
     pub(super) fn read_options(&self, headers: &HeaderMap, default: &RequestLimits) -> Result<ReadOptions, Problem> {
@@ -171,8 +176,10 @@ impl<'a> Query<'a> {
 
     fn durable(&self) -> Result<u8, Problem> {
         let Some(text) = self.get("durable") else { return Ok(0) };
-        let number = text.parse::<u8>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        number.ok_or_else(|| Problem::bad_parameter(format!("durable must be a number of replicas, got {text:?}")))
+        match text.parse() {
+            Ok(number) if text.bytes().all(|byte| byte.is_ascii_digit()) => Ok(number),
+            _ => Err(Problem::bad_parameter(format!("durable must be a number of replicas, got {text:?}"))),
+        }
     }
 
     /// Returns the per-page options and the requested limit. For a stream or a count (`spans_pages`), the limit is a total and
@@ -186,7 +193,7 @@ impl<'a> Query<'a> {
             limit: limit
                 .map_or(default.limit, |limit| usize::try_from(limit).unwrap_or(MAX_PAGE_KEYS).min(MAX_PAGE_KEYS)),
             cursor: self.get("cursor").map(|text| ListCursor(text.to_owned())),
-            values: self.boolean("values")?.unwrap_or(false),
+            values: self.flag("values")?,
             r: self.level("r", default.r)?,
             timeout: self.timeout(default.timeout)?,
             trace: None,
@@ -200,10 +207,10 @@ impl<'a> Query<'a> {
         let default = ChangeOptions::default();
         let options = ChangeOptions {
             cursor: self.get("cursor").map(ChangeCursor::new),
-            complete: self.boolean("complete")?.unwrap_or(false),
+            complete: self.flag("complete")?,
             prefix: self.prefix()?,
             limit: self.limit(MAX_PAGE_KEYS as u64)?.map_or(default.limit, |limit| limit as usize),
-            values: self.boolean("values")?.unwrap_or(false),
+            values: self.flag("values")?,
             timeout: self.timeout(default.timeout)?,
             ..default
         };
@@ -223,7 +230,7 @@ impl<'a> Query<'a> {
             start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
             end: self.key_bytes("end", "end_b64")?,
             delimiter: self.key_bytes("delimiter", "delimiter_b64")?,
-            reverse: self.boolean("reverse")?.unwrap_or(false),
+            reverse: self.flag("reverse")?,
             ..ListRange::default()
         };
         range.check()?;
@@ -485,7 +492,7 @@ pub(crate) fn check_header_safe(value: &Value) -> Result<(), Error> {
     let is_header = |text: &str| HeaderValue::from_str(text).is_ok();
     if value.content_type.as_ref().is_some_and(|kind| kind.len() > MAX_CONTENT_TYPE || !is_header(kind)) {
         let detail = format!("content_type must be at most {MAX_CONTENT_TYPE} bytes, without control characters");
-        return Err(Error::refused(ErrorCode::BadParameter, detail));
+        return Err(Error::bad_parameter(detail));
     }
     // Header names are always received in lower case.
     let is_name = |name: &str| HeaderName::from_bytes(name.as_bytes()).is_ok_and(|header| header.as_str() == name);
@@ -493,13 +500,10 @@ pub(crate) fn check_header_safe(value: &Value) -> Result<(), Error> {
         None => Ok(()),
         Some((name, _)) => {
             let name: String = name.chars().take(64).collect();
-            Err(Error::refused(
-                ErrorCode::BadParameter,
-                format!(
-                    "meta {name:?}: the name must be a lower case header name, and the value must have no control \
+            Err(Error::bad_parameter(format!(
+                "meta {name:?}: the name must be a lower case header name, and the value must have no control \
                  characters"
-                ),
-            ))
+            )))
         }
     }
 }

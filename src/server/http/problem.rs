@@ -43,7 +43,7 @@ struct Body<'a> {
 impl Problem {
     /// Creates an error with an HTTP-specific code and outcome `not_applied`.
     pub(super) fn new(code: Code, detail: impl Into<String>) -> Self {
-        let refused = Error::refused(ErrorCode::BadParameter, detail);
+        let refused = Error::bad_parameter(detail);
         let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
         document.kind = wire::problem_type(code.name);
         code.name.clone_into(&mut document.code);
@@ -72,7 +72,9 @@ impl Problem {
         if let Some(code) = own_code {
             let mut problem = Self::new(code, error.detail);
             problem.0.reason = reason;
-            if let Some(delay) = error.retry_after.filter(|_| code == codes::RATE_LIMITED) {
+            if code == codes::RATE_LIMITED
+                && let Some(delay) = error.retry_after
+            {
                 problem.0.document.retry = Some("later".to_owned());
                 problem.0.document.retry_after_ms = u64::try_from(delay.as_millis()).ok();
             }
@@ -99,7 +101,7 @@ impl Problem {
     }
 
     pub(super) fn bad_parameter(detail: impl Into<String>) -> Self {
-        Error::refused(ErrorCode::BadParameter, detail).into()
+        Error::bad_parameter(detail).into()
     }
 
     pub(super) fn bad_key(detail: &str) -> Self {
@@ -256,7 +258,7 @@ mod tests {
         let entropy = Env::real().entropy;
         let detail = "\"behind\"";
         for request_id in ["", "5f0c3a9b21de-1f"] {
-            let mut error = Error::refused(ErrorCode::Overloaded, detail);
+            let mut error = Error::overloaded(detail);
             error.retry_after = Some(std::time::Duration::from_millis(1500));
             let usual: Response<Bytes> = Problem::from(error).into_response(request_id, &entropy);
             let refusal = Overloaded { detail, request_id, retry_after_ms: 1500 };

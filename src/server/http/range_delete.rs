@@ -4,10 +4,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::body::refuse_options;
+use super::entity_tags::is_conditional;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::range_delete::RangeDelete;
-use crate::kv::{BucketDefaults, Error, ErrorCode, ListCursor, ListOptions, WriteOptions};
+use crate::kv::{BucketDefaults, Error, ListCursor, ListOptions, WriteOptions};
 use crate::platform::security::tokens::Right;
 
 /// The result of deleting one page of keys.
@@ -25,19 +26,15 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     // The count and the cursor reveal keys.
     call.caller.require(Right::Read, &bucket)?;
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| call.parts.headers.contains_key(name)) {
-        return Err(Error::refused(
-            ErrorCode::BadParameter,
-            "a range delete has no conditions; omit If-Match and If-None-Match",
-        )
-        .into());
+    if is_conditional(&call.parts.headers) {
+        return Err(Error::bad_parameter("a range delete has no conditions; omit If-Match and If-None-Match").into());
     }
     if let Some(admin) = api.node.bucket_admin().filter(|admin| admin.cache_view(&bucket).is_some()) {
         let advice = admin
             .backing_bucket(&bucket)
             .map_or_else(|| "purge it".to_owned(), |backing| format!("delete the range in {backing}"));
         let detail = format!("{bucket} is a cache bucket, which has no range deletes; {advice} instead");
-        return Err(Error::refused(ErrorCode::BadParameter, detail).into());
+        return Err(Error::bad_parameter(detail).into());
     }
     api.wait_for_settings(&bucket).await?;
     let limits = api.limits_of(&bucket);

@@ -278,8 +278,8 @@ impl RouteTable {
             Caller::authenticate(&self.api, parts, remote, self.token.as_ref())?
         };
         let path = path.ok_or_else(Problem::unrouted)?;
-        let taken = endpoints()
-            .find_map(|endpoint| Some((endpoint, endpoint.serve.filter(|_| endpoint.method.matches(&parts.method))?)));
+        let mut for_method = endpoints().filter(|endpoint| endpoint.method.matches(&parts.method));
+        let taken = for_method.find_map(|endpoint| Some((endpoint, endpoint.serve?)));
         let (endpoint, serve) = taken.ok_or_else(|| Problem::method_not_allowed(&allow_header(endpoints())))?;
         // Health probes and metric scrapers may add arbitrary query parameters. None of these routes has more than one.
         let is_probe = matches!(path, "/livez" | "/readyz" | "/metrics");

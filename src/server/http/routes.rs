@@ -128,7 +128,7 @@ impl Routes {
                 }
                 let may_wait = ["/changes", "/invalidations"].iter().any(|end| request.uri().path().ends_with(end));
                 let has_wait = || request.uri().query().is_some_and(|query| query.contains("wait="));
-                let _waiting = may_wait.then(|| connection.begin_wait(has_wait()));
+                let _waiting = if may_wait { Some(connection.begin_wait(has_wait())) } else { None };
                 let Ok(answer) = Box::pin(self.rest.call(request)).await;
                 answer.map(Either::Right)
             }

@@ -104,17 +104,20 @@ impl<Io> Shed<Io> {
             }
             _ => return false,
         }
-        let Some(head) = Head::read(bytes).filter(|_| self.answered == self.due) else {
+        let head = if self.answered == self.due { Head::read(bytes) } else { None };
+        let Some(head) = head else {
             self.next = StreamPosition::Unknown;
             return false;
         };
+
         // If part of the body is still to come, leave the request to hyper.
-        let whole = received == head.length;
-        let Some(refused) = whole.then(|| self.routes.try_shed(head.method, head.target)).flatten() else {
+        let refused = if received == head.length { self.routes.try_shed(head.method, head.target) } else { None };
+        let Some(refused) = refused else {
             self.next = position_after(received, head.length);
             self.due += 1;
             return false;
         };
+
         match self.connection.rejection_delay(refused.received_at()) {
             Some(early) => {
                 let max_delay = refused.max_delay(head.target).min(self.heads.head_time() * 2 / 3);

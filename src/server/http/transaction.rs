@@ -1,5 +1,6 @@
 //! Handler for `POST /v1/buckets/{bucket}/transaction`.
 
+use super::entity_tags::is_conditional;
 use super::params::{check_header_safe, idempotency_key, retry_age};
 use super::problem::Problem;
 use super::route_table::{Call, Reply};
@@ -11,7 +12,7 @@ use crate::platform::security::tokens::Right;
 pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     let bucket = call.bucket()?;
     let Call { api, caller, parts, query, body, begun, .. } = call;
-    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
+    if is_conditional(&parts.headers) {
         return Err(Problem::bad_parameter("a transaction takes no conditional header; add to its conditions"));
     }
     let options = query.batch_options(&api.limits_of(&bucket))?;

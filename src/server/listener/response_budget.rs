@@ -129,7 +129,7 @@ impl ResponseBudget {
         self.refusals.fetch_add(1, Ordering::Relaxed);
         self.metrics.http.responses_refused.inc();
         let detail = "the node has reached its memory limit for large responses (node.limits.responses); retry later";
-        Error::refused(ErrorCode::Overloaded, detail)
+        Error::overloaded(detail)
     }
 }
 

@@ -162,7 +162,7 @@ async fn transact(
 ) -> Result<(Bytes, LastRun), Failure> {
     let bucket = database.bucket;
     let last_run = &Mutex::default();
-    let tree_seed = database.can_have_pages().then(|| database.server.env.entropy.u128());
+    let tree_seed = if database.can_have_pages() { Some(database.server.env.entropy.u128()) } else { None };
     let max_value = database.limits.max_value as u64;
     let default_ttl = database.default_ttl();
     let run = |room: usize| async move {
@@ -197,10 +197,12 @@ async fn transact(
 }
 
 fn split(output: Bytes, program: &Program) -> Result<Vec<Reply>, Failure> {
-    match exceeded_limit(&output).filter(|_| program.commands.len() > 1) {
-        Some(limit) => Err(Failure::NoTransaction(limit.to_string().trim_start_matches("ERR ").to_owned())),
-        None => Ok(split_replies(output).map(Reply::Encoded).collect()),
+    if program.commands.len() > 1
+        && let Some(limit) = exceeded_limit(&output)
+    {
+        return Err(Failure::NoTransaction(limit.to_string().trim_start_matches("ERR ").to_owned()));
     }
+    Ok(split_replies(output).map(Reply::Encoded).collect())
 }
 
 fn failure_of(error: Error) -> Failure {

@@ -219,8 +219,9 @@ async fn run_once(
 async fn last_id(database: &Database<'_>, key: &Bytes) -> Result<Bytes, Failure> {
     let args = vec!["xrevrange".into(), key.clone(), "+".into(), "-".into(), "count".into(), "1".into()];
     let Reply::Encoded(reply) = database.run(Call::new(args)?).await? else { return Err(Failure::SYNTAX) };
+
     // The lengths of two arrays and a string come first.
-    let id = reply.split(|byte| *byte == b'\n').nth(3).filter(|_| reply.starts_with(b"*"));
+    let id = if reply.starts_with(b"*") { reply.split(|byte| *byte == b'\n').nth(3) } else { None };
     Ok(id.map_or(Bytes::from_static(b"0-0"), |id| Bytes::copy_from_slice(id.trim_ascii())))
 }
 

@@ -174,7 +174,7 @@ fn limits_of(session: &Session<'_>) -> Limits {
 
 fn key_of_get<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
     let mut words = frame.words();
-    (words.len() == 2 && words.next()?.eq_ignore_ascii_case(b"get")).then(|| words.next())?
+    if words.len() == 2 && words.next()?.eq_ignore_ascii_case(b"get") { words.next() } else { None }
 }
 
 fn protocol_error_reply(session: &Session<'_>, error: ProtocolError) -> Reply {

@@ -185,7 +185,10 @@ impl Database<'_> {
 
     /// Returns the time to live of a new key. A cache applies its own, which `TTL` does not report.
     pub(super) fn default_ttl(&self) -> Option<Duration> {
-        self.server.node.bucket_admin().filter(|_| !self.kind.is_cache())?.bucket_values(self.bucket).ttl
+        if self.kind.is_cache() {
+            return None;
+        }
+        self.server.node.bucket_admin()?.bucket_values(self.bucket).ttl
     }
 
     pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
@@ -255,15 +258,23 @@ impl Database<'_> {
         watched: Option<&WatchedKeys>,
     ) -> Result<Vec<Reply>, Failure> {
         let is_all_watched = |key: &&Bytes| watched.is_none_or(|watched| watched.iter().all(|(own, _)| own == *key));
-        let lone_watch = || watched?.iter().next().map(|(key, _)| key).filter(|_| calls.is_empty());
+        let lone_watch = || if calls.is_empty() { watched?.iter().next().map(|(key, _)| key) } else { None };
         let key = only_key(&calls).or_else(lone_watch).filter(is_all_watched).cloned();
+
         let size = calls.iter().map(|call| call.size() + call.args.len() * BYTES_PER_ARGUMENT).sum::<usize>();
-        let key = key.filter(|_| size <= MAX_FORWARDED_BYTES || !self.has_transactions());
+        let is_too_large = key.is_some() && size > MAX_FORWARDED_BYTES && self.has_transactions();
         let mut program = self.program(calls);
-        let key = key.filter(|_| program.fullness == Fullness::HasRoom || !program.has_script());
-        let Some(key) = &key else { return self.transact(&program, watched).await };
+        let needs_transaction = is_too_large || program.fullness != Fullness::HasRoom && program.has_script();
+        let key = match &key {
+            Some(key) if !needs_transaction => key,
+            _ => return self.transact(&program, watched).await,
+        };
+
         let own = watched.and_then(|watched| watched.get(key));
-        program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
+        program.watched = match own {
+            Some(own) if !program.is_read_only() => Some(own.version),
+            _ => None,
+        };
         let output = if program.is_read_only() {
             self.evaluate(key, &program, true, own).await.map(|(output, found)| self.observed(output, &program, found))
         } else {
@@ -311,8 +322,11 @@ impl Database<'_> {
     pub(super) fn observe(&self, program: &Program, find: impl Fn(&Bytes) -> Found) {
         for (command, args) in program.commands.iter().filter_map(|args| Some((lookup(args).ok()?, args))) {
             let is_script = command.scope == Scope::Script;
-            let keys = (is_script || command.access == Access::Read).then(|| command.keys(args).ok()).flatten();
-            for key in keys.into_iter().flatten() {
+            if !is_script && command.access != Access::Read {
+                continue;
+            }
+
+            for key in command.keys(args).into_iter().flatten() {
                 let found = find(key);
                 let metrics = &self.server.metrics.redis;
                 if found.is_some() { &metrics.hits } else { &metrics.misses }.inc_by((!is_script).into());
@@ -463,8 +477,10 @@ impl Database<'_> {
         // The reservation only delays large values while memory is short. `HeldReplies` counts the reply, and a
         // connection that holds some must not wait for its own memory.
         let is_counted = !self.held.is_large();
-        let size =
-            |snapshot: &Snapshot| snapshot.entry.as_ref().filter(|_| is_counted).map_or(0, |entry| entry.value.len());
+        let size = |snapshot: &Snapshot| match &snapshot.entry {
+            Some(entry) if is_counted => entry.value.len(),
+            _ => 0,
+        };
         let load = |timeout| {
             self.server
                 .responses

@@ -102,7 +102,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
             Err(Failure::TryAgain(cause)) => cause,
             result => return result,
         };
-        let delay = BACKOFF.delay(retries, env.entropy.u64());
+        let delay = env.backoff(BACKOFF, retries);
         elapsed = env.clock.now().since(began) + delay;
         if elapsed >= time || server.node.is_draining() {
             return Err(Failure::TryAgain(cause));

@@ -78,8 +78,7 @@ impl Port {
     }
 
     async fn wait_until_draining_is(&self, wanted: bool) {
-        while self.server.node.is_draining() != wanted {
-            self.server.env.clock.sleep(DRAIN_POLL_INTERVAL).await;
-        }
+        let has_changed = || self.server.node.is_draining() == wanted;
+        self.server.env.no_deadline().wait_until(DRAIN_POLL_INTERVAL, has_changed).await;
     }
 }

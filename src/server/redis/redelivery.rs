@@ -102,7 +102,7 @@ impl Session<'_> {
     pub(super) async fn confirm_pop(&self) {
         let id = {
             let record = &self.client.details().pop_record;
-            record.id.clone().filter(|_| record.may_exist)
+            if record.may_exist { record.id.clone() } else { None }
         };
         let Some(id) = id else { return };
         let deleted =

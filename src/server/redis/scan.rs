@@ -101,8 +101,10 @@ impl Database<'_> {
                 .await?;
             // A listed key may keep its whole record in memory.
             keys.extend(matching.iter().map(|key| Bytes::copy_from_slice(key)));
-            let Some(after) = page.resume_after.filter(|_| keys.len() < enough) else { return Ok(keys) };
-            range.after = after;
+            match page.resume_after {
+                Some(after) if keys.len() < enough => range.after = after,
+                _ => return Ok(keys),
+            }
         }
     }
 
@@ -142,10 +144,12 @@ impl Database<'_> {
                 Keys { keys, resume_after } => break (keys, resume_after.is_some()),
             }
         };
-        let next = keys.last().filter(|_| has_more).map_or(0, |last| {
-            self.server.cursors.0.insert(cursor_of(last), Bytes::copy_from_slice(last));
-            cursor_of(last)
-        });
+        let mut next = 0;
+        if has_more && let Some(last) = keys.last() {
+            next = cursor_of(last);
+            self.server.cursors.0.insert(next, Bytes::copy_from_slice(last));
+        }
+
         keys = matching(&pattern, keys).await;
         self.held.reserve(keys.iter().map(Bytes::len).sum(), self.server.timeout).await?;
         if let Some(name) = value_type {

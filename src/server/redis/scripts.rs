@@ -69,7 +69,10 @@ impl StagedScripts<'_> {
 
     fn get(&self, sha1: &[u8]) -> Option<Bytes> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
-        self.loaded.get(&sha1).cloned().or_else(|| self.cache.0.get(&sha1).filter(|_| !self.is_flushed))
+        match self.loaded.get(&sha1) {
+            None if !self.is_flushed => self.cache.0.get(&sha1),
+            loaded => loaded.cloned(),
+        }
     }
 
     /// Caches a script if it compiles. Returns its hash, or else the compiler's error.

@@ -140,7 +140,9 @@ impl<'a> Session<'a> {
             }
             // A command that a limit applies to takes the usual path.
             hits.are_allowed = !self.server.meter.is_limited(&request::Client::current(), bucket);
-            hits.are_allowed.then_some(())?;
+            if !hits.are_allowed {
+                return None;
+            }
         }
         let is_string = |content_type: Option<&str>| ValueType::of(content_type) == ValueType::String;
         let value = self.server.node.local_hit_if(bucket, key, is_string)?;

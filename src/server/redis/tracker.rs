@@ -129,7 +129,9 @@ impl Tracker {
         let mut tables = self.tables.lock();
         let Some(table) = tables.get_mut(&database) else { return };
         for key in keys {
-            while let Some(first) = table.keys.keys().next().filter(|_| table.bytes > MAX_BYTES).cloned() {
+            while table.bytes > MAX_BYTES
+                && let Some(first) = table.keys.keys().next().cloned()
+            {
                 table.forget(&first, |_| false);
             }
             let readers = &mut table.keys.entry(key.clone()).or_default().readers;

@@ -217,7 +217,8 @@ impl Session<'_> {
         }
         let in_program = program_calls(&steps);
         let on_keys: Vec<_> = in_program.iter().flatten().cloned().collect();
-        let Some(database) = database.filter(|_| is_atomic && (watched.is_some() || !on_keys.is_empty())) else {
+        let needs_program = is_atomic && (watched.is_some() || !on_keys.is_empty());
+        let (true, Some(database)) = (needs_program, database) else {
             scripts.commit();
             return self.exec_in_order(None, steps).await;
         };
@@ -268,14 +269,14 @@ impl Session<'_> {
         while let Some(first) = steps.front() {
             let calls: Vec<_> = steps.iter().map_while(Step::on_keys).take(Parts::MAX_COMMANDS).cloned().collect();
             let writes = matches!(first, Step::Run(call) if call.is_write());
-            let (results, writes) = match parts.as_mut().filter(|_| !calls.is_empty()) {
-                Some(parts) => {
+            let (results, writes) = match &mut parts {
+                Some(parts) if !calls.is_empty() => {
                     let results = parts.run_next(&calls).await;
                     steps.drain(..results.len());
                     let writes = calls[..results.len()].iter().any(Call::is_write);
                     (results, writes)
                 }
-                None => {
+                _ => {
                     let Some(step) = steps.pop_front() else { break };
                     (vec![self.finish(step).await], writes)
                 }

@@ -37,7 +37,11 @@ impl Connections {
         // Each waiting or running request holds one reference, and the map holds another.
         slots.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
         let semaphore = slots.entry(address.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_REQUESTS)));
-        let semaphore = (Arc::strong_count(semaphore) <= MAX_PENDING).then(|| Arc::clone(semaphore))?;
+        if Arc::strong_count(semaphore) > MAX_PENDING {
+            return None;
+        }
+
+        let semaphore = Arc::clone(semaphore);
         Some(async move { semaphore.acquire_owned().await.ok() })
     }
 

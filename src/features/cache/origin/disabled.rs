@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{LoadError, OriginRequest};
 use crate::features::cache::messages::CacheRecord;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 use crate::platform::env::Env;
 use crate::platform::security::file::FileError;
 
@@ -33,5 +33,5 @@ impl OriginHeaders {
 }
 
 pub(crate) fn check_origin(_template: &str, _allowed: &[String]) -> Result<(), Error> {
-    Err(Error::refused(ErrorCode::BadParameter, UNSUPPORTED))
+    Err(Error::bad_parameter(UNSUPPORTED))
 }

@@ -12,7 +12,7 @@ use super::url::{UrlError, address, check_allowed, expand};
 use super::{LoadError, OriginRequest, fields};
 use crate::features::cache::entry::record_of;
 use crate::features::cache::messages::{CacheRecord, Validators};
-use crate::kv::{Error, ErrorCode, Value, wire};
+use crate::kv::{Error, Value, wire};
 use crate::platform::env::Env;
 use crate::platform::request::{CallerTrace, RequestContext};
 #[cfg(feature = "tls")]
@@ -77,7 +77,7 @@ impl Origins {
         request: &OriginRequest<'_>,
     ) -> Result<CacheRecord, LoadError> {
         let url = expand(request.template, request.target.key.as_bytes())
-            .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
+            .map_err(|error| Error::bad_parameter(error.to_string()))?;
         let mut fetch = Fetch {
             connections: &self.connections,
             env,
@@ -100,7 +100,7 @@ impl Origins {
         let withdraws = fetch.is_replaced || error.is_answer();
         let cause = format!("{}: {error}", address(&fetch.url));
         let error = match error {
-            FetchError::QueueFull => Error::refused(ErrorCode::Overloaded, format!("origin {cause}")),
+            FetchError::QueueFull => Error::overloaded(format!("origin {cause}")),
             _ => Error::origin_failure(cause),
         };
         Err(LoadError { error, withdraws })
@@ -131,7 +131,7 @@ impl Fetch<'_> {
     async fn run(&mut self) -> Result<CacheRecord, FetchError> {
         loop {
             let conditions = self.conditions();
-            let revalidated = self.request.previous.filter(|_| !conditions.is_empty());
+            let revalidated = if conditions.is_empty() { None } else { self.request.previous };
             let (mut response, timing) = self.send(conditions).await?;
             let status = response.status();
             let headers = std::mem::take(response.headers_mut());
@@ -169,9 +169,12 @@ impl Fetch<'_> {
     /// Returns the headers that make the request conditional, if the stored validators came from the current URL.
     fn conditions(&self) -> HeaderMap {
         let Validators { etag, last_modified, redirects, .. } = &self.stored;
+        if *redirects != self.redirects {
+            return HeaderMap::new();
+        }
+
         [(header::IF_NONE_MATCH, etag), (header::IF_MODIFIED_SINCE, last_modified)]
             .into_iter()
-            .filter(|_| *redirects == self.redirects)
             .filter_map(|(name, validator)| Some((name, fields::encode(validator.as_deref()?)?)))
             .collect()
     }

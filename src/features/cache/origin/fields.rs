@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::features::cache::entry::millis;
+use crate::kv::millis;
 
 /// Maximum length of a validator or content type. A longer one is not stored.
 const MAX_FIELD_BYTES: usize = 1024;

@@ -7,8 +7,8 @@ use super::fields::Directive::{
     StaleWhileRevalidate,
 };
 use super::fields::{self, CacheControl};
-use crate::features::cache::entry::millis;
 use crate::features::cache::messages::{CacheRecord, Validators};
+use crate::kv::millis;
 use crate::protocol::types::{Mono, Wall};
 
 /// The times of one request and its response.

@@ -3,7 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use reqwest::Url;
 
-use crate::kv::{Error, ErrorCode};
+use crate::kv::Error;
 
 const PLACEHOLDER: &str = "{key}";
 /// The template must fit in the bucket's gossiped settings.
@@ -30,8 +30,7 @@ pub(super) enum UrlError {
 
 /// Validates a bucket's URL template against this node's allow-list.
 pub(crate) fn check_origin(template: &str, allowed: &[String]) -> Result<(), Error> {
-    check_template(template, allowed)
-        .map_err(|error| Error::refused(ErrorCode::BadParameter, format!("origin: {error}")))
+    check_template(template, allowed).map_err(|error| Error::bad_parameter(format!("origin: {error}")))
 }
 
 fn check_template(template: &str, allowed: &[String]) -> Result<(), UrlError> {

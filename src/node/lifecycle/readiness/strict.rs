@@ -15,6 +15,7 @@ impl ReadinessMonitor {
         self.check()?;
         let Some(snapshot) = self.node.layout_manager.snapshot() else { return Ok(()) };
         let Some(substitute) = self.lowest_substitute(&snapshot) else { return Ok(()) };
+
         let health = self.node.replica.health();
         if health.is_read_only() || health.disk_space().is_below_reserve() {
             return Err("this node stores no new values, because its disk is full or has failed".into());
@@ -26,6 +27,7 @@ impl ReadinessMonitor {
             return Err(format!("this node cannot coordinate writes: {reason}"));
         }
         self.check_rebuild(&snapshot)?;
+
         // Heartbeats do not report unreadable keys. If every node had some, each would leave its clients to the others,
         // so the one with the lowest store ID keeps them.
         let unreadable = health.quarantined().len();
@@ -52,6 +54,7 @@ impl ReadinessMonitor {
     /// budget already, and may need a rollout to pass this node before it can start.
     fn check_rebuild(&self, snapshot: &LayoutSnapshot) -> Result<(), String> {
         let Err(obstacle) = self.check_replicas(snapshot) else { return Ok(()) };
+
         let up = self.node.peers.up();
         let others = snapshot.newest().members().iter().filter(|member| member.store != snapshot.me);
         // A process that cannot finish its startup answers heartbeats, but assigns no versions.

@@ -56,9 +56,12 @@ pub(super) fn destination(console: &Console, name: &str, request: &HeaderMap) ->
         let detail = format!("{} cannot forward a request to {:?}", status.node, String::from_utf8_lossy(&name));
         return Err(Error::refused(ErrorCode::NotKnown, detail).into());
     };
-    let reported = console.api.node.admin_addresses().remove(&member.name).ok_or_else(|| {
-        Error::refused(ErrorCode::NotServing, format!("{} has not reported an admin address", member.name))
-    })?;
+    let reported = console
+        .api
+        .node
+        .admin_addresses()
+        .remove(&member.name)
+        .ok_or_else(|| Error::not_serving(format!("{} has not reported an admin address", member.name)))?;
     let address = reported.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback());
     Ok(Some(address.ok_or(Refusal::NotALocalCluster)?))
 }

@@ -66,11 +66,13 @@ pub(super) async fn handle_read(
         // The token may have been revoked during the wait.
         Caller::authenticate(api, parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
     }
+
     let head = parts.method == Method::HEAD;
     let envelope = accepts_envelope(&parts.headers);
     let has_version = atomic::is_linearizable(api, &id.bucket);
     let show = ReadFormat { head, latest, envelope, has_version, has_waited: wait.is_some() };
     let headers = std::mem::take(&mut parts.headers);
+
     let size = |answer: &ReadAnswer| {
         let unchanged = || answer.etag.is_some_and(|etag| matches_etag(&headers, &header::IF_NONE_MATCH, etag));
         let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());
@@ -79,6 +81,7 @@ pub(super) async fn handle_read(
     let read = read_within_budget(api, id, options, cache::on_miss(&headers)?, size).await;
     drop(continuation);
     let (mut read, _reservation) = read?;
+
     let explain = Explanation::take(api, &mut read.answer.explain, start.at);
     read_response(id, read, show, headers, explain)
 }
@@ -100,6 +103,7 @@ async fn read_within_budget<'a>(
             None => Box::pin(api.kv.get(id, options).map_ok(CacheRead::from)),
         }
     };
+
     // A granted lease must reach its holder. If the stale value beside it does not fit, the lease is sent alone.
     let size_without_lease = |read: &CacheRead| if read.lease.is_some() { 0 } else { size(&read.answer) };
     let (mut read, mut reservation) =
@@ -132,11 +136,14 @@ fn read_response(
     // A wait that ends without a change gets 304 even if a plain read would get 404 or 409.
     let is_wait_over = show.has_waited && watch::is_unchanged(&request, &answer);
     let ReadAnswer { siblings, context, floor, etag, counted, explain: _ } = answer;
-    if let Err(problem) = check_if_match(id, &request, etag.filter(|_| !siblings.is_empty())) {
+
+    let current = if siblings.is_empty() { None } else { etag };
+    if let Err(problem) = check_if_match(id, &request, current) {
         let mut headers = Headers::new(request);
         cache::add_headers(&mut headers, status, lease);
         return Err(problem.headers(headers.finish()));
     }
+
     let unchanged = !show.has_waited && etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
     let mut headers = common_headers(request, &floor, etag, show.has_version, counted);
     cache::add_headers(&mut headers, status, lease);
@@ -147,6 +154,7 @@ fn read_response(
     if is_wait_over {
         return Ok(with_headers(StatusCode::NOT_MODIFIED, headers, Bytes::new()));
     }
+
     // A HEAD response cannot list siblings, so it gets no context if there are several.
     let show_context = |headers: &mut Headers| {
         if siblings.len() <= 1 || !show.head {
@@ -157,6 +165,7 @@ fn read_response(
         body: Envelope { context: Some(context.clone()), read: Some(counted), ..Envelope::new(id, etag, &siblings) },
         explain,
     };
+
     let chosen = match siblings.as_slice() {
         _ if show.envelope => None,
         [] => {
@@ -183,10 +192,12 @@ fn read_response(
             return Err(problem.headers(headers.finish()).envelope(envelope(explain)));
         }
     };
+
     // No context: knowing the ETag does not prove the client saw the siblings. If it did, it already has their context.
     if unchanged {
         return Ok(with_headers(StatusCode::NOT_MODIFIED, headers, Bytes::new()));
     }
+
     match chosen.and_then(|sibling| Some((sibling, sibling.value.as_ref()?))) {
         Some((sibling, value)) => {
             if siblings.len() == 1 {

@@ -22,6 +22,7 @@ pub(super) fn envelope_response(
     if let Some(last) = siblings.iter().map(|sibling| sibling.written_at).max() {
         headers.last_modified(last);
     }
+
     let mut response = route_table::json::<Full<Bytes>>(envelope)?;
     headers.fixed(header::CONTENT_TYPE, HeaderValue::from_static(wire::ENVELOPE_TYPE));
     *response.headers_mut() = headers.finish();
@@ -51,6 +52,7 @@ pub(super) fn common_headers(
             headers.version(etag);
         }
     }
+
     let Counted { answered, needed, n, layout, sloppy } = counted;
     headers.numbers(headers::REPLICAS, [answered, needed, n].map(u64::from));
     headers.numbers(headers::LAYOUT, [layout]);
@@ -81,6 +83,7 @@ pub(super) fn add_value_headers(headers: &mut Headers, sibling: &SiblingView) {
         headers.expires_at(at);
     }
     headers.fixed(header::CONTENT_TYPE, OPAQUE);
+
     let Some(value) = &sibling.value else {
         return;
     };

@@ -42,6 +42,7 @@ pub(super) async fn parse_write(
     } else {
         None
     };
+
     let limits = api.limits_of(&id.bucket);
     let mut options = query.write_options(&parts.headers, &limits)?;
     options.trace = start.trace(&parts.headers);
@@ -49,9 +50,10 @@ pub(super) async fn parse_write(
     if parts.method == Method::DELETE && parts.headers.contains_key(fields::TTL.name) {
         options.ttl = Lifetime::UNSPECIFIED;
     }
+
     let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
     let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
-    let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
+    let ignores_limits = query.flag("ignore_limits")?;
     let retry_age = params::retry_age(&parts.headers)?;
     let requires_cache = cache::requires_cache(&parts.headers)?;
     let request = WriteRequest {
@@ -63,15 +65,17 @@ pub(super) async fn parse_write(
         requires_cache,
         lookup: params::attempt_lookup(&parts.headers, query.boolean("one_round_trip")?)?,
         inherits_expiry: parts.method == Method::PUT && params::has_mark(&parts.headers, wire::INHERIT)?,
-        keep_ttl: query.boolean("keep_ttl")?.unwrap_or(false),
-        patch: query.boolean("touch")?.unwrap_or(false).then_some(Patch::Touch),
-        ..WriteRequest::delete(id)
+        keep_ttl: query.flag("keep_ttl")?,
+        patch: query.flag("touch")?.then_some(Patch::Touch),
+        ..WriteRequest::new(id, None)
     };
+
     atomic::authorize_write(api, caller, &request)?;
     // The request does not have its patch yet, because that is in the body.
     if parts.method == Method::PATCH {
         caller.require(Right::Read, &request.id.bucket)?;
     }
+
     let max_body = if ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
     Ok(WriteHead { request, max_body })
 }
@@ -104,6 +108,7 @@ pub(super) async fn handle_write(
         // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
         atomic::authorize_write(api, &Caller::authenticate(api, parts, connection.remote, None)?, &request)?;
     }
+
     let headers = std::mem::take(&mut parts.headers);
     if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
         if request.patch.is_some() || request.keep_ttl {
@@ -112,6 +117,7 @@ pub(super) async fn handle_write(
         cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
+
     let id = request.id.clone();
     let has_version = atomic::is_linearizable(api, &request.id.bucket);
     if request.returns_value() {
@@ -120,7 +126,9 @@ pub(super) async fn handle_write(
     if request.retry_age.is_some() {
         request.add_delay(api.env.clock.now().since(started));
     }
+
     let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
+
     let mut reservation = api.responses.reservation();
     reservation.force(response_size::of_write(&answer, wants_envelope));
     let explain = Explanation::take(api, &mut answer.explain, started);
@@ -163,6 +171,7 @@ fn write_response(
         headers.fixed(headers::REPLAYED, HeaderValue::from_static("true"));
     }
     timing(&mut headers, explain.as_ref());
+
     let Some(siblings) = siblings else {
         insert_explain(&mut headers, explain.as_ref());
         if let Some(at) = expires_at {
@@ -170,11 +179,13 @@ fn write_response(
         }
         return Ok(with_headers(StatusCode::NO_CONTENT, headers, Bytes::new()));
     };
+
     if let ([only @ SiblingView { value: Some(value), .. }], false) = (siblings.as_slice(), wants_envelope) {
         insert_explain(&mut headers, explain.as_ref());
         add_value_headers(&mut headers, only);
         return Ok(with_headers(StatusCode::OK, headers, value.bytes.clone()));
     }
+
     if let Some(at) = expires_at {
         headers.expires_at(at);
     }

@@ -24,7 +24,8 @@ pub(crate) enum Timing {
     Persistent(Duration),
 }
 
-pub(super) struct Deadline {
+/// The time left for a request. Unlike a fixed deadline, it can grow with the keys and restart at the commit.
+pub(super) struct TimeBudget {
     pub(super) timing: Timing,
     timeout: Duration,
     /// The start of the request, and that of its timeout.
@@ -34,7 +35,7 @@ pub(super) struct Deadline {
     keys: AtomicU64,
 }
 
-impl Deadline {
+impl TimeBudget {
     pub(super) const fn new(now: Mono, timeout: Duration) -> Self {
         Self { timing: Timing::Fixed, timeout, began: now, counted_from: now, keys: AtomicU64::new(0) }
     }
@@ -61,13 +62,13 @@ impl Deadline {
         }
     }
 
-    /// Returns the deadline of a commit that starts `now`.
+    /// Returns the budget of a commit that starts `now`.
     pub(super) fn of_commit(&self, now: Mono) -> Self {
         Self { counted_from: if self.is_persistent() { now } else { self.counted_from }, ..self.clone() }
     }
 }
 
-impl Clone for Deadline {
+impl Clone for TimeBudget {
     fn clone(&self) -> Self {
         Self { keys: self.keys.load(Ordering::Relaxed).into(), ..*self }
     }
@@ -82,9 +83,9 @@ mod tests {
         let second = Duration::from_secs(1);
         let start = Mono(0);
         for (timing, seconds) in [(Timing::Fixed, 30), (Timing::PerKey, 32), (Timing::Persistent(second), 61)] {
-            let deadline = Deadline { timing, ..Deadline::new(start, 30 * second) };
-            deadline.allow_for(1000);
-            assert_eq!(deadline.of_commit(start + 29 * second).at(), start + seconds * second, "{timing:?}");
+            let budget = TimeBudget { timing, ..TimeBudget::new(start, 30 * second) };
+            budget.allow_for(1000);
+            assert_eq!(budget.of_commit(start + 29 * second).at(), start + seconds * second, "{timing:?}");
         }
     }
 }
