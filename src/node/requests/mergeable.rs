@@ -27,11 +27,10 @@ impl StoreRequests {
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
-        let clock = &self.node.env.clock;
+
         // The command itself keeps an expiry.
         let expiry = if request.is_touch() { ExpiryChange::Touch } else { ExpiryChange::Replace };
-        let now = self.node.peers.clock().now().estimate();
-        let payload = Payload { expires_at: request.expires_at, ..command.to_payload(now) };
+        let payload = Payload { expires_at: request.expires_at, ..command.to_payload(self.node.estimated_time()) };
         let mut plan = QuorumWrite {
             ttl: if request.expires_at.is_none() { options.ttl.within(rules.ttl) } else { None },
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
@@ -40,18 +39,19 @@ impl StoreRequests {
             return_body: true,
             ..quorum_write(&keys, id, payload, expiry, options, &rules)?
         };
+
         let write = |plan| self.node.coordinator.admit_write(id, plan);
-        let wrote = match context.filter(|_| command.update.uses_context()) {
+        let wrote = match context {
+            _ if !command.update.uses_context() => write(plan).await,
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
-            None if !command.update.uses_context() => write(plan).await,
             None => {
-                let deadline = clock.now() + options.timeout;
+                let deadline = self.node.env.deadline_in(options.timeout);
                 loop {
                     let (generation, context) = self.read_removal_context(&request, &plan).await?;
-                    plan.timeout = deadline.since(clock.now());
+                    plan.timeout = deadline.left();
                     let wrote = write(self.covering(plan.clone(), generation, context)).await;
                     // A busy counter can outrun its log between the read and the write.
-                    plan.timeout = deadline.since(clock.now());
+                    plan.timeout = deadline.left();
                     let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);
                     if !wrote.as_ref().is_err_and(is_outdated) || plan.timeout < options.timeout / 4 {
                         break wrote;
@@ -60,6 +60,7 @@ impl StoreRequests {
             }
         }?;
         admitted.confirm()?;
+
         let Some(object) = &wrote.object else {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };
@@ -67,6 +68,7 @@ impl StoreRequests {
         if request.is_touch() && object.siblings().iter().all(Sibling::was_never_live) {
             return Err(Error::no_value());
         }
+
         let tokens = tokens_of(&keys, id, wrote.generation, object);
         let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.clock().now().earliest());
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
@@ -81,7 +83,8 @@ impl StoreRequests {
             Some(session) if session.generation == generation => floor.seen.join(&session.seen),
             _ => {}
         }
-        let floor = Some(floor).filter(|_| !self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR));
+
+        let floor = if self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR) { None } else { Some(floor) };
         QuorumWrite { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
     }
 
@@ -99,6 +102,7 @@ impl StoreRequests {
             trace: request.options.trace,
             ..ReadOptions::default()
         };
+
         let found = self.node.coordinator.get(&request.id, &options, plan.floor.as_ref()).await.map_err(|error| {
             let detail = format!("could not read what to remove or replace, so nothing was written: {}", error.detail);
             Error { outcome: Outcome::NotApplied, detail, ..error }
