@@ -10,9 +10,11 @@ use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::{Error, ErrorCode, Outcome, TransactionAnswer, TransactionRequest};
 
 pub(super) async fn send(client: &Client, transaction: TransactionRequest) -> Result<TransactionAnswer, Error> {
-    let generated =
-        || client.inner.config.idempotent.then(|| format!("{:032x}", client.inner.env.entropy.u128()).into());
-    let key = transaction.idempotency_key.clone().or_else(generated);
+    let mut key = transaction.idempotency_key.clone();
+    if key.is_none() && client.inner.config.idempotent {
+        key = Some(format!("{:032x}", client.inner.env.entropy.u128()).into());
+    }
+
     // A bucket's name needs no escaping.
     let mut request =
         Request::new(Method::POST, (format!("/v1/buckets/{}/transaction", transaction.bucket), Vec::new()));

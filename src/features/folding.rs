@@ -103,12 +103,13 @@ async fn describe_writer(node: &NodeContext, query: &QueryWriter) -> WriterReply
 
     let partition = PartitionId(query.partition);
     if !snapshot.newest().owner_stores(&bucket, partition).any(|owner| owner == snapshot.me) {
-        let page = node.replica.page(partition, bucket_prefix(partition, &bucket), 1, Inventory::default()).await;
+        let page =
+            node.replica.recovery().page(partition, bucket_prefix(partition, &bucket), 1, Inventory::default()).await;
         if !page.is_ok_and(|page| page.entries.iter().all(|(stored, _)| bucket_of(stored).as_ref() != Some(&bucket))) {
             return unsettled;
         }
     }
-    if !matches!(node.replica.has_no_hinted_objects(partition).await, Ok(true)) {
+    if !matches!(node.replica.gc().has_no_hinted_objects(partition).await, Ok(true)) {
         return unsettled;
     }
     WriterReply { actor: Some(node.replica.identity().actor_id(partition).0) }
@@ -155,7 +156,7 @@ impl Folder {
                 return Err(FoldError::Unsettled);
             }
 
-            let page = replica.page(partition, after, PAGE_BYTES, Inventory::default()).await?;
+            let page = replica.recovery().page(partition, after, PAGE_BYTES, Inventory::default()).await?;
             next = page.next.filter(|next| bucket_of(next).as_ref() == Some(bucket));
             let is_due = |object: &Object| {
                 let now = env.clock.wall();

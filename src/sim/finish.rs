@@ -177,7 +177,7 @@ impl FinalChecks<'_> {
                     eligible && head.siblings.iter().all(|sibling| sibling.is_tombstone)
                 })
             };
-            let unfinished = self.cluster.node(machine).map_or(0, |node| node.replica().unfinished_rounds().len());
+            let unfinished = self.cluster.node(machine).map_or(0, |node| node.replica().gc().unfinished_rounds().len());
             records.values().filter(|record| deleted(record)).count() + unfinished
         };
         if self.cluster.until(3 * RECOVERY_TIMEOUT, || self.members().all(|machine| left(machine) == 0)).await {

@@ -59,7 +59,7 @@ impl LayoutManager {
     /// Returns whether a rollback may have erased this store's Paxos promises.
     pub(super) fn needs_acceptor_recovery(&self) -> Result<bool, ReplicaError> {
         let breaks = self.inner.env.buggify.breaks(bugs::SKIP_ACCEPTOR_RECOVERY);
-        Ok(!breaks && self.inner.replica.needs_rollback_recovery()?)
+        Ok(!breaks && self.inner.replica.upkeep().needs_rollback_recovery()?)
     }
 
     /// Returns the lowest version this node may `sync_ack`, given the layouts it accepted or may have accepted before a
@@ -142,7 +142,7 @@ impl LayoutManager {
         let pledged = progress.sync_ack_fence.max(newest.version());
         inner.replica.persist_meta(vec![record_entry(decision, &record), Self::sync_ack_fence_entry(pledged)]).await?;
         self.set_sync_ack_fence(&mut progress, pledged);
-        inner.replica.clear_rollback_flag().await?;
+        inner.replica.upkeep().clear_rollback_flag().await?;
         inner.voting_suspended.store(false, Ordering::Release);
         drop(progress);
 

@@ -245,7 +245,7 @@ impl BucketSettingsManager {
         }
 
         inner.current.store(Arc::new(HashedTable { hash: table.hash(), table, changed_at: inner.env.clock.now() }));
-        inner.replica.delete_meta(gone.iter().map(settings_key).collect()).await
+        inner.replica.upkeep().delete_meta(gone.iter().map(settings_key).collect()).await
     }
 
     /// Merges a member's entries, and replies with the local table if the hashes differ.

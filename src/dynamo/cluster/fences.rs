@@ -220,5 +220,5 @@ async fn end_fence(manager: LayoutManager, id: u64) {
 
     WriteFences(&manager).lift(id);
     // A fence that stays on disk ends again after the next start.
-    let _ = inner.replica.delete_meta(vec![key_of(id)]).await;
+    let _ = inner.replica.upkeep().delete_meta(vec![key_of(id)]).await;
 }

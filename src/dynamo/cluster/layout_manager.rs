@@ -175,7 +175,7 @@ impl LayoutManager {
     /// Flushes this node's initial layout history. Must finish before the history is sent to any peer.
     pub async fn flush(&self, chain: &Chain) -> Result<(), ReplicaError> {
         let replica = &self.inner.replica;
-        let since = replica.set_first_layout(chain.newest().version());
+        let since = replica.gc().set_first_layout(chain.newest().version());
         let mut entries = vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode()), since];
         let enrolment = Enrolment::new(chain, self.inner.me, self.inner.env.clock.wall());
         entries.extend(enrolment.as_ref().map(Enrolment::to_entry));
@@ -359,10 +359,10 @@ impl LayoutManager {
         } else {
             BTreeSet::new()
         };
-        inner.replica.follow_layout(head, gained);
+        inner.replica.gc().follow_layout(head, gained);
         inner.replica.follow_feeds(next.newest());
         if !inner.env.buggify.injects(Bug::ExpireLwwAlone) {
-            inner.replica.expiry_holds().follow_layout(next.newest());
+            inner.replica.upkeep().expiry_holds().follow_layout(next.newest());
         }
 
         inner.snapshot.store(Some(next));
@@ -483,14 +483,14 @@ impl LayoutManager {
             }
             if !claims.is_empty() {
                 // Transferred data must be on disk before `synced` is reported, regardless of `durability`.
-                inner.replica.flush().await?;
+                inner.replica.upkeep().flush().await?;
                 by.synced.extend(&claims);
             }
 
             if let Some(version) = view.may_sync_ack(self.min_sync_ack_version(&progress, snapshot.newest())?)
                 && !self.would_leave_with_writes(&snapshot)
                 // Withholding `sync_ack` keeps the older layout live while its owners are copied for a snapshot.
-                && !inner.replica.snapshot_in_progress()
+                && !inner.replica.recovery().snapshot_in_progress()
             {
                 by.sync_ack = version;
             }
@@ -528,7 +528,7 @@ impl LayoutManager {
         let member = chain.newest().member_by_store(inner.me).is_some();
         if member && has_missed_transfers(snapshot, &chain) {
             error!("data directory rollback detected: this node lacks data that it copied for a completed layout");
-            inner.replica.roll_back().await?;
+            inner.replica.recovery().roll_back().await?;
         }
 
         let fresh: BTreeSet<PartitionId> = if is_newer {
@@ -550,10 +550,10 @@ impl LayoutManager {
                 obsolete.extend(points.into_iter().filter(is_past).map(|point| point.key));
             }
         }
-        inner.replica.delete_meta(obsolete).await?;
+        inner.replica.upkeep().delete_meta(obsolete).await?;
 
         if is_newer {
-            inner.replica.close_rounds(version).await?;
+            inner.replica.gc().close_rounds(version).await?;
         }
         if !fresh.is_empty() {
             prepare_partitions(&inner.replica, snapshot, &chain, &fresh).await?;
@@ -694,7 +694,7 @@ impl LayoutManager {
             return;
         }
 
-        if let Err(error) = self.inner.replica.roll_back().await {
+        if let Err(error) = self.inner.replica.recovery().roll_back().await {
             return error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
         }
         if let Err(error) = self.advance_tracker(&mut progress, reported).await {
@@ -829,7 +829,7 @@ async fn prepare_partitions(
     chain: &Chain,
     partitions: &BTreeSet<PartitionId>,
 ) -> Result<(), ReplicaError> {
-    replica.renew_ownership_ids(partitions.iter().copied().collect()).await?;
+    replica.upkeep().renew_ownership_ids(partitions.iter().copied().collect()).await?;
     let histories = Arc::new((snapshot.clone(), chain.clone()));
     let with_filter = |&partition: &PartitionId| {
         let histories = Arc::clone(&histories);
@@ -848,7 +848,7 @@ async fn prepare_partitions(
     let was_unowned = |at: &PartitionId| classes.iter().all(|bucket| snapshot.view().may_delete(*at, bucket.as_ref()));
     let unowned: Vec<PartitionId> = partitions.iter().copied().filter(was_unowned).collect();
     for chunk in unowned.chunks(CONCURRENT_PARTITIONS) {
-        let prepared = join_all(chunk.iter().map(|at| replica.prepare_ownership(*at, chain.newest().version())));
+        let prepared = join_all(chunk.iter().map(|at| replica.gc().prepare_ownership(*at, chain.newest().version())));
         prepared.await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())

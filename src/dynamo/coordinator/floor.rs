@@ -52,7 +52,7 @@ impl Coordinator {
         let mut seen = floor.seen.clone();
         // Only an owner may remove garbage-collected entries from the floor: a fallback never saw those versions.
         if self.is_synced_owner(located) || self.inner.env.buggify.breaks(bugs::NON_OWNER_PRUNES_SESSION_TOKEN) {
-            self.inner.replica.strip_collected_dots(&located.place, &mut seen);
+            self.inner.replica.gc().strip_collected_dots(&located.place, &mut seen);
         }
         Ok(Some(quorum::ReadFloor { seen, owners }))
     }
@@ -228,7 +228,7 @@ impl Coordinator {
 
         let mut seen = floor.seen.clone();
         if fallback_for.is_none() {
-            replica.strip_collected_dots(&located.place, &mut seen);
+            replica.gc().strip_collected_dots(&located.place, &mut seen);
         }
         let head = stored.and_then(|record| decode_head(&record).ok());
         Ok(head.map_or(seen.is_empty(), |head| head.context.covers_all(&seen)))

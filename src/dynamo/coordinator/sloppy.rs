@@ -300,7 +300,7 @@ impl Coordinator {
     ) -> Result<bool, ReplicaError> {
         let place = located.place.clone();
         let rules = located.rules;
-        let sealed = self.inner.replica.highest_known_sealed(place.partition);
+        let sealed = self.inner.replica.gc().highest_known_sealed(place.partition);
         let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
         self.inner.replica.store_value_hint(request).await
     }

@@ -257,7 +257,7 @@ impl ClusterClock<'_> {
         };
         if was_ahead {
             // Change incarnation, so the corrected clock cannot reissue timestamps assigned while it was ahead.
-            if let Err(error) = inner.replica.renew_incarnation(Renewal::ClockReset).await {
+            if let Err(error) = inner.replica.recovery().renew_incarnation(Renewal::ClockReset).await {
                 return error!(failed = %error, "the clock is back in sync, but storing a new incarnation failed");
             }
             inner.clocks.lock().was_ahead = false;

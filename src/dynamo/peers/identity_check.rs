@@ -186,7 +186,7 @@ impl Peers {
         // Assign no versions until the actor ID has changed. On failure the block stays until the rollback is detected
         // again.
         identity.block_writes(WriteBlockReason::WentBack);
-        self.inner.replica.roll_back().await?;
+        self.inner.replica.recovery().roll_back().await?;
         identity.catch_up(generation, progress)?;
 
         let generation = identity.generation();

@@ -136,7 +136,7 @@ impl ObservedStores {
     pub(super) async fn forget(&self, replica: &Replica, removed: &BTreeSet<StoreId>) -> Result<(), ReplicaError> {
         self.answered.lock().retain(|store, _| !removed.contains(store));
         let stores: Vec<StoreId> = self.observations.lock().keys().copied().filter(|it| removed.contains(it)).collect();
-        replica.delete_meta(stores.iter().copied().map(key_of).collect()).await?;
+        replica.upkeep().delete_meta(stores.iter().copied().map(key_of).collect()).await?;
         self.observations.lock().retain(|store, _| !stores.contains(store));
         Ok(())
     }

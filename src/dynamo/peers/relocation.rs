@@ -222,7 +222,7 @@ impl MoveAnnouncer {
             "this node has a new address, was not shut down cleanly, and its data directory may be an incomplete \
              copy; resyncing every partition from the other replicas"
         );
-        replica.roll_back().await
+        replica.recovery().roll_back().await
     }
 
     /// Announces the address whenever a member is down. Returns only if this node turns out to be a copy.

@@ -430,7 +430,7 @@ impl AntiEntropy {
             }
 
             // Finish sealed GC rounds first, or tombstones that the peers have dropped would show as differences.
-            for partition in self.inner.replica.unfinished_rounds() {
+            for partition in self.inner.replica.gc().unfinished_rounds() {
                 if unfinished.contains(&partition) {
                     self.inner.reaper.finish(&snapshot, partition).await;
                 }
@@ -490,7 +490,8 @@ impl Comparison<'_> {
     ) -> Result<(), RepairError> {
         let Inner { env, replica, worker, .. } = &*self.worker.inner;
         let width = if self.scope.dry_run { FingerprintWidth::Full } else { FingerprintWidth::Short };
-        let mut params = CompareParams { salt: env.entropy.u64(), width, first: replica.first_hour(), classes };
+        let mut params =
+            CompareParams { salt: env.entropy.u64(), width, first: replica.recovery().first_hour(), classes };
         let partitions: Vec<PartitionId> = unfinished.iter().copied().collect();
         let mut at_once = PARTITIONS;
 
@@ -534,7 +535,7 @@ impl Comparison<'_> {
         let replica = &self.worker.inner.replica;
         for _ in 0..TRIES {
             // Unsynced partitions are omitted; recovery handles them first.
-            let trees = replica.retry_if_overloaded(|| replica.trees(partitions, params)).await?;
+            let trees = replica.retry_if_overloaded(|| replica.recovery().trees(partitions, params)).await?;
             let roots: Vec<(PartitionId, Root)> = trees.iter().map(|(at, tree)| (*at, tree.root())).collect();
             let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok(Default::default()) };
 
@@ -562,7 +563,7 @@ impl Comparison<'_> {
         walk.stop_at_leaves();
         loop {
             self.next_step().await?;
-            let wanted = walk.next_reads(replica.first_hour());
+            let wanted = walk.next_reads(replica.recovery().first_hour());
             if wanted.is_empty() {
                 let leaves = walk.take_leaves();
                 match self.compare_slices(walk.params(), leaves.clone()).await? {
@@ -579,7 +580,8 @@ impl Comparison<'_> {
             let mut read = BTreeMap::new();
             for item in wanted {
                 let partition = item.partition;
-                match replica.retry_if_overloaded(|| replica.merkle_scan(item.clone(), walk.params())).await {
+                match replica.retry_if_overloaded(|| replica.recovery().merkle_scan(item.clone(), walk.params())).await
+                {
                     Ok(found) => read.extend(found.map(|found| (partition, found))),
                     // Continue with the other partitions; this one stays unfinished.
                     Err(reason) => {
@@ -644,10 +646,10 @@ impl Comparison<'_> {
     /// data.
     async fn exchange_gc_epochs(&self, partition: PartitionId) {
         let replica = &self.worker.inner.replica;
-        let request = GcRequest::status_query(partition.0, replica.sealed(partition));
+        let request = GcRequest::status_query(partition.0, replica.gc().sealed(partition));
         if let Ok(ReplyBody::Collected(status)) = self.call_peer(RequestBody::Collect(request)).await
-            && replica.missed_sealed_epoch(partition, Epoch(status.sealed))
-            && let Err(error) = replica.flag_rollback(partition).await
+            && replica.gc().missed_sealed_epoch(partition, Epoch(status.sealed))
+            && let Err(error) = replica.gc().flag_rollback(partition).await
         {
             debug!(%partition, fault = %error, "cannot flag a rollback; the next comparison will detect it again");
         }
@@ -675,7 +677,7 @@ impl Comparison<'_> {
         let mut sent = None;
         let mut refused = None;
         // Take the GC epoch before reading the record.
-        let epoch = replica.epoch(place.partition).0;
+        let epoch = replica.gc().epoch(place.partition).0;
 
         // Send the local copy first. If the peer was merely stale, the following read needs only a digest match.
         if difference.exchange != Exchange::Fetch

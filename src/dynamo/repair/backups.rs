@@ -154,7 +154,7 @@ async fn remember(replica: &Replica, metrics: &Metrics, completed: &BackupComple
 
 async fn read_local(replica: &Replica, pacer: &Pacer, request: SnapshotReadRequest) -> SnapshotReadReply {
     pacer.rest(Priority::Bulk, PIECE_TIME * request.length.min(PIECE_BYTES) as u32 / PIECE_BYTES as u32).await;
-    let read = replica.with_copies(move |copies| read_copy(copies, &request)).await;
+    let read = replica.recovery().with_copies(move |copies| read_copy(copies, &request)).await;
     read.unwrap_or_else(|error| SnapshotReadReply { storage_error: Some(error.to_string()), ..Default::default() })
 }
 

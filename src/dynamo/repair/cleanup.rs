@@ -107,7 +107,7 @@ impl CleanupWorker {
     /// Cleans up all partitions with data that is no longer owned. Fails if any must be retried. Stops at a newer
     /// layout, which gets its own round.
     async fn round(&self, snapshot: &Arc<LayoutSnapshot>, clean: &mut CleanPartitions) -> Result<(), RepairError> {
-        if self.replica.snapshot_in_progress() {
+        if self.replica.recovery().snapshot_in_progress() {
             return Err(RepairError::SnapshotInProgress);
         }
 
@@ -125,7 +125,7 @@ impl CleanupWorker {
                 break;
             }
 
-            let state = (live_range(snapshot), self.replica.change_count(partition));
+            let state = (live_range(snapshot), self.replica.upkeep().change_count(partition));
             if clean.get(&partition) != Some(&state)
                 && classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref()))
                 && snapshot.chain.is_stable(partition)
@@ -157,7 +157,7 @@ impl CleanupWorker {
     ) -> Result<Option<u64>, RepairError> {
         let layouts = Arc::clone(snapshot);
         let is_unowned: BucketFn<bool> = Arc::new(move |bucket| layouts.view().may_delete(partition, Some(bucket)));
-        let mut next = self.replica.skip_to_bucket(partition, Bytes::new(), &is_unowned).await?;
+        let mut next = self.replica.upkeep().skip_to_bucket(partition, Bytes::new(), &is_unowned).await?;
         if next.is_none() {
             return Ok(None);
         }
@@ -167,27 +167,27 @@ impl CleanupWorker {
         let mut changed = false;
         while let Some(after) = next {
             let began = self.env.clock.now();
-            let page = self.replica.digests(partition, after.clone(), Bytes::new(), LIST).await?;
+            let page = self.replica.upkeep().digests(partition, after.clone(), Bytes::new(), LIST).await?;
             let is_empty = page.entries.is_empty();
             let left = unowned_entries(snapshot, partition, page.entries);
             if !left.is_empty() {
                 let covered = self.ensure_replicated(snapshot, partition, &after, left).await?;
                 let sure = covered.len() as u64;
                 if !started {
-                    self.replica.renew_ownership_ids(vec![partition]).await?;
+                    self.replica.upkeep().renew_ownership_ids(vec![partition]).await?;
                     started = true;
                 }
 
                 let layout_manager = self.layout_manager.clone();
                 let replica = self.replica.clone();
                 let spared = move |bucket: &Bucket| {
-                    replica.snapshot_in_progress()
+                    replica.recovery().snapshot_in_progress()
                         || layout_manager.snapshot().is_none_or(|now| {
                             let is_stable = now.is_member() && now.chain.keeps_replicas(partition, Some(bucket));
                             !is_stable || !now.view().may_delete(partition, Some(bucket))
                         })
                 };
-                let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared)).await?;
+                let done = self.replica.upkeep().delete_if_unchanged(partition, covered, Arc::new(spared)).await?;
                 changed |= done < sure;
                 deleted += done;
             }
@@ -197,7 +197,7 @@ impl CleanupWorker {
             }
             next = match page.next {
                 Some(_) if self.is_superseded(snapshot) => return Ok(Some(deleted)),
-                Some(last) => self.replica.skip_to_bucket(partition, last, &is_unowned).await?,
+                Some(last) => self.replica.upkeep().skip_to_bucket(partition, last, &is_unowned).await?,
                 None => None,
             };
         }
@@ -268,7 +268,7 @@ impl CleanupWorker {
             let place = Place::of(snapshot.newest().grid(), &id, generation);
 
             // Take the GC epoch before reading the record.
-            let epoch = self.replica.unowned_epoch(partition).0;
+            let epoch = self.replica.gc().unowned_epoch(partition).0;
             let record = match self.replica.storage().get(Keyspace::Objects, &place.stored) {
                 Ok(Some(record)) => record,
                 Ok(None) => continue,

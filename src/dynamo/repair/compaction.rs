@@ -63,7 +63,7 @@ async fn enable_zstd(replica: Replica, manager: LayoutManager) {
         }
     }
 
-    match replica.maintain(|store| store.enable_zstd()).await {
+    match replica.upkeep().maintain(|store| store.enable_zstd()).await {
         Ok(()) => info!("compactions into the last level use zstd"),
         Err(error) => warn!(%error, "cannot turn zstd on; the store keeps using LZ4, which takes more disk space"),
     }
@@ -94,7 +94,7 @@ struct Compactor {
 impl Compactor {
     async fn run(mut self, mut signal: RunSignal) {
         // A salvage needs the node's identity and first layout, so move them out of the write-ahead log.
-        if let Err(error) = self.replica.maintain(|store| store.flush_buffers()).await {
+        if let Err(error) = self.replica.upkeep().maintain(|store| store.flush_buffers()).await {
             self.worker.record_error(error.to_string());
         }
 
@@ -122,7 +122,7 @@ impl Compactor {
 
     /// Returns the store's usage, unless it cannot be compacted. Also notices corruption found in the background.
     async fn usage(&self) -> Result<Usage, StorageError> {
-        self.replica.maintain(|store| store.check().map(|()| store.usage())).await
+        self.replica.upkeep().maintain(|store| store.check().map(|()| store.usage())).await
     }
 
     /// Returns the free disk space and the reserve.
@@ -139,13 +139,19 @@ impl Compactor {
         match self.poll().await {
             Some(plan) => Some(Scope::Ranges(plan)),
             None if LocalIndexes(&self.replica).all().is_empty() => None,
-            None => self.replica.maintain(|store| Ok(store.plan_for_scans())).await.ok()?.map(Scope::SkippedEntries),
+            None => self
+                .replica
+                .upkeep()
+                .maintain(|store| Ok(store.plan_for_scans()))
+                .await
+                .ok()?
+                .map(Scope::SkippedEntries),
         }
     }
 
     /// Returns the compaction that is due, if any. Planning lists every table file, so it waits for a change.
     async fn poll(&mut self) -> Option<CompactionPlan> {
-        let garbage = self.replica.maintain(|store| store.poll_garbage()).await.ok()?;
+        let garbage = self.replica.upkeep().maintain(|store| store.poll_garbage()).await.ok()?;
         let is_growing = garbage > std::mem::replace(&mut self.garbage, garbage);
         if is_growing && self.deferrals < MAX_DEFERRALS {
             self.deferrals += 1;
@@ -158,7 +164,7 @@ impl Compactor {
             return None;
         }
 
-        let plan = self.replica.maintain(move |store| store.plan_compaction(urgency)).await.ok()?;
+        let plan = self.replica.upkeep().maintain(move |store| store.plan_compaction(urgency)).await.ok()?;
         self.declined = plan.is_none().then_some((garbage, urgency));
         plan
     }
@@ -166,7 +172,7 @@ impl Compactor {
     /// Fails if a run could fill the disk, which would make the node read-only.
     async fn check_space(&self, usage: Usage) -> Result<(), CompactionError> {
         let (shared, overlapping) =
-            self.replica.maintain(|store| Ok((store.shared_bytes(), store.overlapping_bytes()))).await?;
+            self.replica.upkeep().maintain(|store| Ok((store.shared_bytes(), store.overlapping_bytes()))).await?;
         let (free, reserve) = self.space();
         // A run writes the live data that it reads, and frees only the unshared files.
         if free.saturating_sub(reserve) < shared.min(usage.total).saturating_sub(usage.garbage) {
@@ -182,12 +188,12 @@ impl Compactor {
         let steps = match scope {
             Scope::WholeStore => {
                 self.check_space(before).await?;
-                self.replica.maintain(|store| store.begin_compaction()).await?
+                self.replica.upkeep().maintain(|store| store.begin_compaction()).await?
             }
             Scope::SkippedEntries(plan) => self.check_space(plan.usage).await.map(|()| plan.steps)?,
             Scope::Ranges(plan) => {
                 self.check_space(plan.usage).await?;
-                self.replica.maintain(|store| store.flush_buffers()).await?;
+                self.replica.upkeep().maintain(|store| store.flush_buffers()).await?;
                 plan.steps
             }
         };
@@ -197,7 +203,7 @@ impl Compactor {
             self.worker.progress(done, total);
             self.worker.wait_if_paused().await;
             let began = self.env.clock.now();
-            let result = self.replica.maintain(move |store| store.compact_step(&step)).await;
+            let result = self.replica.upkeep().maintain(move |store| store.compact_step(&step)).await;
             let worked = self.env.clock.now().since(began);
             self.busy += worked;
             result?;

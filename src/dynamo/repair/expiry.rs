@@ -65,7 +65,7 @@ async fn expire(node: &NodeContext, worker: &Worker, partition: PartitionId) -> 
     let mut dropped = 0;
     loop {
         let began = env.clock.now();
-        let (some, next) = replica.expire_counted(partition, after).await?;
+        let (some, next) = replica.upkeep().expire_counted(partition, after).await?;
         dropped += some;
         if some > 0 || next.is_some() {
             worker.rest(Priority::High, env.clock.now().since(began)).await;
@@ -73,7 +73,7 @@ async fn expire(node: &NodeContext, worker: &Worker, partition: PartitionId) -> 
 
         match next {
             Some(next) => after = next,
-            None => return replica.deduct_expired(partition, |_| true).await.map(|()| dropped),
+            None => return replica.upkeep().deduct_expired(partition, |_| true).await.map(|()| dropped),
         }
     }
 }

@@ -185,7 +185,7 @@ impl Reaper {
         let mut signal = worker.run_signal();
         loop {
             // Memory can become short at any time. Otherwise a pass skips the partitions that are not due.
-            let is_urgent = !replica.unfinished_rounds().is_empty() || replica.health().disk_space().is_memory();
+            let is_urgent = !replica.gc().unfinished_rounds().is_empty() || replica.health().disk_space().is_memory();
             let pause = if is_urgent { URGENT_PASS_INTERVAL } else { self.pass_interval() };
             // Jitter keeps nodes from running at the same time.
             let jitter = env.entropy.below(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).max(1));
@@ -201,7 +201,7 @@ impl Reaper {
 
     async fn pass(&self, snapshot: &LayoutSnapshot, triggered: bool) {
         let Inner { env, replica, worker, .. } = &*self.inner;
-        for partition in replica.unfinished_rounds() {
+        for partition in replica.gc().unfinished_rounds() {
             worker.wait_if_paused().await;
             self.finish(snapshot, partition).await;
         }
@@ -264,8 +264,8 @@ impl Reaper {
     ) -> Vec<PartitionId> {
         let replica = &self.inner.replica;
         let round = |at: PartitionId| {
-            let left = !mine.contains(&at) && replica.still_filters_dots(at) && owners(layout, at).contains(&me);
-            let rounds = if left { replica.rounds(at).rounds } else { BTreeMap::new() };
+            let left = !mine.contains(&at) && replica.gc().still_filters_dots(at) && owners(layout, at).contains(&me);
+            let rounds = if left { replica.gc().rounds(at).rounds } else { BTreeMap::new() };
             rounds.into_iter().find(|(_, stage)| *stage == GcStage::Dropped).map(|(id, _)| (at, id))
         };
         let left: BTreeMap<PartitionId, GcRoundId> = layout.grid().partitions().filter_map(round).collect_map();
@@ -283,7 +283,7 @@ impl Reaper {
     /// Returns whether the partition may need a GC scan or round.
     fn has_work(&self, partition: PartitionId) -> bool {
         let replica = &self.inner.replica;
-        replica.may_hold_deletions(partition) || replica.still_filters_dots(partition)
+        replica.gc().may_hold_deletions(partition) || replica.gc().still_filters_dots(partition)
     }
 
     fn update_gauges(&self) {
@@ -318,11 +318,12 @@ impl Reaper {
         }
 
         if waits.deletions > 0 || ended.is_err() {
-            replica.request_gc_scan(partition);
+            replica.gc().request_gc_scan(partition);
         }
 
         // Retry soon if eligible work remains. Recent tombstones can wait longer.
-        let soon = waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.still_filters_dots(partition));
+        let soon =
+            waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.gc().still_filters_dots(partition));
         let pause = if soon { self.pass_interval() } else { self.inner.grace_period / 4 };
         {
             let mut memory = self.lock_state();
@@ -376,7 +377,7 @@ impl Reaper {
         let few = all_up.then(|| UNUSED.max(owners.len().saturating_sub(1)));
 
         let rounds = Rounds { reaper: self, snapshot, partition };
-        let counted = replica.count_tombstones(partition, before, &*mine);
+        let counted = replica.upkeep().count_tombstones(partition, before, &*mine);
         if counted.ripe > 0 {
             // Read no tombstone while no round can start.
             *waits = GcBacklog { deletions: counted.total, ripe: counted.ripe, held_up: None };
@@ -385,7 +386,7 @@ impl Reaper {
         }
 
         let mut after = Bytes::new();
-        replica.begin_gc_scan(partition);
+        replica.gc().begin_gc_scan(partition);
         loop {
             let mut listed = Vec::new();
             let mut next = None;
@@ -393,12 +394,12 @@ impl Reaper {
             while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
                 let mine = Arc::clone(&mine);
                 let began = env.clock.now();
-                let found = replica.counted_deletions(partition, after.clone(), before, few, mine).await?;
+                let found = replica.gc().counted_deletions(partition, after.clone(), before, few, mine).await?;
                 let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
                 bytes += some;
                 if others {
                     // Keep the partition flagged for a later scan.
-                    replica.request_gc_scan(partition);
+                    replica.gc().request_gc_scan(partition);
                 }
                 let deletions = ripe.iter().filter(|listed| listed.digest.is_some()).count() as u64;
                 waits.deletions += young + deletions;
@@ -416,7 +417,7 @@ impl Reaper {
             listed.sort_by(|one: &GcCandidate, other| one.stored.cmp(&other.stored));
             listed.dedup_by(|one, other| one.stored == other.stored);
 
-            if !listed.is_empty() || replica.still_filters_dots(partition) {
+            if !listed.is_empty() || replica.gc().still_filters_dots(partition) {
                 for some in chunks(listed) {
                     let gone = rounds.run_round(some).await?;
                     waits.deletions = waits.deletions.saturating_sub(gone);
@@ -436,13 +437,13 @@ impl Reaper {
         let Some(_busy) = self.try_claim(partition) else { return };
         let rounds = Rounds { reaper: self, snapshot, partition };
         for _ in 0..MAX_ATTEMPTS {
-            let unfinished = self.inner.replica.rounds(partition).rounds;
+            let unfinished = self.inner.replica.gc().rounds(partition).rounds;
             let Some((id, _)) = unfinished.into_iter().find(|(_, stage)| *stage == GcStage::Sealed) else { return };
 
             let live = snapshot.chain.live();
             if !live.iter().any(|layout| owners(layout, partition).contains(&snapshot.me)) {
                 // A gainer has taken this node's place in the round.
-                if let Err(error) = self.inner.replica.forget_round(partition, id, false).await {
+                if let Err(error) = self.inner.replica.gc().forget_round(partition, id, false).await {
                     return debug!(%partition, stopped = %error, "cannot discard a GC round of a former partition");
                 }
                 continue;
@@ -526,7 +527,7 @@ impl Rounds<'_> {
                 self.forget(&replicas, id, true).await?;
             }
             let Some((epoch, after)) = self.resolve_pending_round(layout, &replicas).await? else { continue };
-            if listed.is_empty() && !(empty && replica.still_filters_dots(self.partition)) {
+            if listed.is_empty() && !(empty && replica.gc().still_filters_dots(self.partition)) {
                 return Ok(0);
             }
 
@@ -609,8 +610,10 @@ impl Rounds<'_> {
 
     /// Requests the GC status of all replicas, which also lets them detect a rollback.
     async fn statuses(&self, owners: &BTreeSet<StoreId>) -> Result<ReplicaStatuses, GcError> {
-        let mut all =
-            ReplicaStatuses { sealed: self.reaper.inner.replica.sealed(self.partition), ..ReplicaStatuses::default() };
+        let mut all = ReplicaStatuses {
+            sealed: self.reaper.inner.replica.gc().sealed(self.partition),
+            ..ReplicaStatuses::default()
+        };
         // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
         for _ in 0..2 {
             let sealed = all.sealed;

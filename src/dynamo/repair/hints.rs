@@ -588,7 +588,7 @@ impl Hints {
             async |reason| self.end_hint(target, &stored, &hint, HintEnd::Dropped(reason)).await.map(|()| None);
         let not_in_cluster = || DeliveryError::Owner("this node is not in a cluster".into());
 
-        if hint.kept.is_some() && replica.snapshot_in_progress() {
+        if hint.kept.is_some() && replica.recovery().snapshot_in_progress() {
             return Err(DeliveryError::Owner("a snapshot is in progress".into()));
         }
         if self.is_too_old(&hint) {
@@ -607,7 +607,7 @@ impl Hints {
         let place = Place::of(layout.grid(), &id, generation);
         let me = layout.member_by_store(replica.identity().store());
         let is_staying = me.is_some_and(|index| layout.member(index).weight > 0);
-        if is_staying && hint.predates(replica.highest_known_sealed(place.partition)) {
+        if is_staying && hint.predates(replica.gc().highest_known_sealed(place.partition)) {
             strand_rejected(replica, id, &hint).await?;
             return discard(HintDropReason::TooOld).await;
         }
@@ -659,7 +659,7 @@ impl Hints {
             .snapshot()
             .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, id, snapshot.me).is_empty());
         let is_current = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
-        let epoch = if is_current { replica.epoch(partition).0 } else { replica.unowned_epoch(partition).0 };
+        let epoch = if is_current { replica.gc().epoch(partition).0 } else { replica.gc().unowned_epoch(partition).0 };
 
         let own = match hint {
             Hint { kept: Some(_), refers: false, .. } => None,
@@ -774,7 +774,7 @@ impl Delivery<'_> {
         }
 
         for owner in self.send_to_owners().await {
-            let sealed = replica.highest_known_sealed(place.partition);
+            let sealed = replica.gc().highest_known_sealed(place.partition);
             let request = ValueHintRequest {
                 place: place.clone(),
                 owner,

@@ -119,7 +119,7 @@ impl Purger {
         let mut elsewhere = BTreeSet::new();
         if !classes.is_empty() {
             for partition in layout.grid().partitions() {
-                let find = || self.replica.misclassified_buckets(partition, Arc::clone(&classes));
+                let find = || self.replica.upkeep().misclassified_buckets(partition, Arc::clone(&classes));
                 let found = self.replica.retry_if_overloaded(find).await?;
                 elsewhere.extend(found.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
             }
@@ -164,7 +164,10 @@ impl Purger {
             }
 
             self.begin_moves(layout, &bucket, wanted.1).await?;
-            self.env.no_deadline().wait_until(RETRY_DELAY, || self.replica.next_moving_bucket().is_none()).await;
+            self.env
+                .no_deadline()
+                .wait_until(RETRY_DELAY, || self.replica.upkeep().next_moving_bucket().is_none())
+                .await;
 
             let key = Bytes::from([meta_keys::PURGED, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
@@ -183,7 +186,7 @@ impl Purger {
         let mut dropped = 0;
         for partition in layout.grid().partitions() {
             self.worker.wait_if_paused().await;
-            self.env.no_deadline().wait_until(RETRY_DELAY, || !self.replica.snapshot_in_progress()).await;
+            self.env.no_deadline().wait_until(RETRY_DELAY, || !self.replica.recovery().snapshot_in_progress()).await;
 
             if bucket.parent().is_none() {
                 let stranded = StrandedKeys(&self.replica);
@@ -195,7 +198,7 @@ impl Purger {
             let mut next = Some(PurgeCursor::default());
             while let Some(cursor) = next {
                 let began = self.env.clock.now();
-                let step = || self.replica.purge(partition, bucket, generation, cursor.clone());
+                let step = || self.replica.upkeep().purge(partition, bucket, generation, cursor.clone());
                 let some;
                 (some, next) = self.replica.retry_if_overloaded(step).await?;
                 dropped += some;
@@ -214,7 +217,7 @@ impl Purger {
         for bucket in [bucket].into_iter().chain(&hidden) {
             for partition in layout.grid().partitions() {
                 self.replica
-                    .retry_if_overloaded(|| self.replica.begin_reclassification(partition, bucket, class))
+                    .retry_if_overloaded(|| self.replica.upkeep().begin_reclassification(partition, bucket, class))
                     .await?;
             }
         }
@@ -228,12 +231,13 @@ async fn finish_moves(context: NodeContext, worker: Worker) {
     let rest = |worked| worker.rest(Priority::High, worked);
     let mut delay = RETRY_DELAY;
     loop {
-        let Some(((partition, bucket), layout)) = replica.next_moving_bucket().zip(layout_manager.newest()) else {
-            replica.wait_for_moving_bucket().await;
+        let Some(((partition, bucket), layout)) = replica.upkeep().next_moving_bucket().zip(layout_manager.newest())
+        else {
+            replica.upkeep().wait_for_moving_bucket().await;
             continue;
         };
         let class = layout.class_of(layout.settings(&bucket));
-        match replica.retry_if_overloaded(|| replica.reclassify_paced(partition, &bucket, class, rest)).await {
+        match replica.retry_if_overloaded(|| replica.upkeep().reclassify_paced(partition, &bucket, class, rest)).await {
             Ok(()) => delay = RETRY_DELAY,
             Err(error) => {
                 worker.record_error(format!("cannot reindex bucket {bucket} in partition {partition}: {error}"));

@@ -41,7 +41,7 @@ async fn run_log_trimming(node: NodeContext) {
         let feeds = node.layout_manager.newest().map_or(0, |layout| layout.feeds().count() as u64);
         let all_bytes = (space.total / LIMIT_DIVISOR).max(space.free / FREE_SPACE_DIVISOR);
         let Some(max_bytes) = all_bytes.checked_div(feeds) else { continue };
-        if let Err(error) = node.replica.trim_change_logs(Wall(0), max_bytes).await {
+        if let Err(error) = node.replica.upkeep().trim_change_logs(Wall(0), max_bytes).await {
             debug!(%error, "cannot shorten the change logs; will retry");
         }
     }

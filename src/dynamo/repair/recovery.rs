@@ -381,7 +381,7 @@ impl RecoveryWorker {
             self.relearn_fallback_epochs(partition).await?;
         }
 
-        if !self.replica.mark_synced(partition, resync_token).await? {
+        if !self.replica.recovery().mark_synced(partition, resync_token).await? {
             return Err(RepairError::ResyncRestarted);
         }
         self.copied().completed_sources.remove(&partition);
@@ -397,7 +397,7 @@ impl RecoveryWorker {
     /// Fetches one page of a partition from a replica, starting after key `after`.
     async fn page(&self, partition: PartitionId, from: StoreId, after: Bytes) -> Result<Page, RepairError> {
         // The local copy may be unreadable.
-        let inventory = self.replica.inventory(partition, after.clone(), PAGE as usize).await;
+        let inventory = self.replica.recovery().inventory(partition, after.clone(), PAGE as usize).await;
         let held = inventory.map(|(inventory, _)| inventory.encode()).unwrap_or_default();
         let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held };
         let version = self.newest()?.version();
@@ -412,26 +412,26 @@ impl RecoveryWorker {
         let mut after = cursors.of(from);
         let mut has_skipped = false;
         loop {
-            self.replica.wait_for_compaction().await;
+            self.replica.recovery().wait_for_compaction().await;
             // Register as in flight, which delays acknowledging newer layouts.
             let _guard = self.layout_manager.in_flight().take();
 
             let page = self.page(partition, from, after).await?;
-            if self.replica.missed_sealed_epoch(partition, Epoch(page.sealed)) {
+            if self.replica.gc().missed_sealed_epoch(partition, Epoch(page.sealed)) {
                 return Err(RepairError::RolledBack);
             }
             if !page.unreadable.is_empty() {
                 // The unreadable keys may contain acknowledged writes, so the source must recover first.
                 return Err(self.peer_error(from, RepairError::SourceDamaged(page.unreadable.len())));
             }
-            if page.epoch < self.replica.sealed(partition).0 {
+            if page.epoch < self.replica.gc().sealed(partition).0 {
                 return Err(self.peer_error(from, RepairError::SourceMissedGcRound));
             }
 
             let requests =
                 merge_requests(&self.newest()?, self.window, page.entries, Epoch(page.epoch), MergeCause::Anew)?;
             // Quarantined keys are recovered separately. A restart forgets them, so the cursor must not pass one.
-            has_skipped |= self.replica.merge_many(&requests).await? != Quarantined(0);
+            has_skipped |= self.replica.recovery().merge_many(&requests).await? != Quarantined(0);
 
             let Some(next) = page.next else { return Ok(()) };
             if !has_skipped {
@@ -460,7 +460,7 @@ impl RecoveryWorker {
         let target = target_of(&id, generation);
         let copies = join_all(others.iter().map(|store| self.read_from_peer(*store, target.clone()))).await;
         let seals = copies.iter().filter_map(PeerCopy::epochs).map(|[_, sealed]| sealed);
-        let sealed = seals.fold(self.replica.sealed(partition), Epoch::max);
+        let sealed = seals.fold(self.replica.gc().sealed(partition), Epoch::max);
         // When loss is accepted, ignore rolled-back replicas too: their copies may have been garbage-collected.
         let behind = if accepts {
             self.rolled_back_replicas(partition, &others, &copies, sealed).await?
@@ -475,7 +475,7 @@ impl RecoveryWorker {
         let mut found = false;
         let mut damaged = false;
         // A merged object has the lowest epoch of its inputs.
-        let mut min = self.replica.epoch(partition);
+        let mut min = self.replica.gc().epoch(partition);
 
         for (theirs, from) in copies.into_iter().zip(&others) {
             // Replicas of this bucket must have finished their open quorums, unless they are unreachable and loss is
@@ -517,14 +517,14 @@ impl RecoveryWorker {
         }
 
         if min < sealed && !self.env.buggify.breaks(bugs::RECOVERY_SPANS_SEAL) {
-            if self.replica.missed_sealed_epoch(partition, sealed) {
-                self.replica.flag_rollback(partition).await?;
+            if self.replica.gc().missed_sealed_epoch(partition, sealed) {
+                self.replica.gc().flag_rollback(partition).await?;
             }
             // A copy predates a sealed GC round, so merging it could resurrect deleted data.
             return Err(RepairError::StaleCopy(partition));
         }
 
-        self.replica.refuse_before(partition, sealed).await?;
+        self.replica.gc().refuse_before(partition, sealed).await?;
         if damaged && !found && !accepts {
             return Err(RepairError::NoReadableCopy(partition));
         }

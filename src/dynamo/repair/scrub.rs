@@ -351,7 +351,7 @@ impl Scrub {
         while let Some(after) = next {
             worker.wait_if_paused().await;
             let began = env.clock.now();
-            let chunk = replica.retry_if_overloaded(|| replica.scrub(partition, after.clone())).await?;
+            let chunk = replica.retry_if_overloaded(|| replica.upkeep().scrub(partition, after.clone())).await?;
 
             self.record_chunk(&chunk);
             if chunk.gap && !gap {
@@ -371,19 +371,19 @@ impl Scrub {
         }
 
         let rest = |worked| worker.rest_or_pause(Priority::Low, worked);
-        replica.retry_if_overloaded(|| replica.scrub_census(partition, rest)).await?;
+        replica.retry_if_overloaded(|| replica.upkeep().scrub_census(partition, rest)).await?;
         if gap {
             return Ok(true);
         }
 
-        let current = replica.retry_if_overloaded(|| replica.leaves(partition)).await?;
+        let current = replica.retry_if_overloaded(|| replica.upkeep().leaves(partition)).await?;
         let suspects = mismatched_leaves(&current, &sums, &unknown);
         if suspects.is_empty() {
             return Ok(false);
         }
 
         let mismatched =
-            replica.retry_if_overloaded(|| replica.recompute_paced(partition, suspects.clone(), rest)).await?;
+            replica.retry_if_overloaded(|| replica.upkeep().recompute_paced(partition, suspects.clone(), rest)).await?;
         metrics.scrub.leaves.inc_by(mismatched);
         self.lock().leaves += mismatched;
         Ok(false)

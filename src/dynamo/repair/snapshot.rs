@@ -284,7 +284,7 @@ impl Snapshots {
         access: SlotAccess,
     ) -> Result<SlotVersions, AttemptError> {
         if !absent.is_empty()
-            && let Some(transactions) = self.replica.running_transactions()
+            && let Some(transactions) = self.replica.recovery().running_transactions()
         {
             return transactions.slots_of(layout, absent, access).await.ok_or(AttemptError::SlotsUnreadable);
         }

@@ -274,7 +274,7 @@ impl Transfers {
         let points = resumable.map(|(partition, source, _)| resume_key(*partition, *source)).collect();
 
         let remembered = match layout_manager.record_transfers(&pairs, layout).await {
-            Ok(true) => replica.delete_meta(points).await,
+            Ok(true) => replica.upkeep().delete_meta(points).await,
             Ok(false) => {
                 let stopped = |(at, from)| self.record_failure(at, from, layout, TransferError::NotYet, failures);
                 return pairs.into_iter().for_each(stopped);
@@ -346,7 +346,7 @@ impl Transfers {
         loop {
             // Pause before taking the guard, so that a paused worker does not delay newer layouts.
             activity.hold_back(self.inner.worker.wait_if_paused()).await;
-            replica.wait_for_compaction().await;
+            replica.recovery().wait_for_compaction().await;
             let began = env.clock.now();
             // Register as in flight, which delays acknowledging newer layouts.
             let guard = layout_manager.in_flight().take();
@@ -361,7 +361,7 @@ impl Transfers {
             let (inventory, scanned_bytes) = if loader.is_staging() {
                 (Inventory::default(), 0)
             } else {
-                let scan = || replica.inventory(partition, after.clone(), max_bytes as usize);
+                let scan = || replica.recovery().inventory(partition, after.clone(), max_bytes as usize);
                 replica.retry_if_overloaded(scan).await.map_err(TransferError::failed)?
             };
 
@@ -439,10 +439,10 @@ impl Transfers {
         }
 
         // Check before importing the GC state, which would hide a rollback. Recovery must discard the local copy first.
-        if replica.missed_sealed_epoch(partition, Epoch(sealed))
+        if replica.gc().missed_sealed_epoch(partition, Epoch(sealed))
             && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
-            replica.flag_rollback(partition).await.map_err(TransferError::failed)?;
+            replica.gc().flag_rollback(partition).await.map_err(TransferError::failed)?;
             let cause = "this data directory was rolled back to before a tombstone GC round and must resync first";
             return Err(TransferError::failed(cause));
         }
@@ -459,7 +459,7 @@ impl Transfers {
             };
             let transfer = GcStateTransfer::decode_unfinished(transfer).map_err(TransferError::failed)?;
             if !env.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE) {
-                replica.import_gc_state(partition, transfer).await.map_err(TransferError::failed)?;
+                replica.gc().import_gc_state(partition, transfer).await.map_err(TransferError::failed)?;
             }
         }
 

@@ -26,7 +26,9 @@ impl DataService {
                     Ok(stored) => stored,
                     Err(error) => return replica_error_reply(&error),
                 };
-                answer_roots(&roots, self.node().replica.first_hour(), |partition| stored.get(&partition).copied())
+                answer_roots(&roots, self.node().replica.recovery().first_hour(), |partition| {
+                    stored.get(&partition).copied()
+                })
             }
         };
         Reply::new(ReplyBody::RootsCompared(RootsCompared::from(&compared)))
@@ -34,27 +36,27 @@ impl DataService {
 
     /// Returns the local Merkle roots of the requested partitions, omitting those that are unavailable.
     async fn roots(&self, request: &Roots) -> Result<BTreeMap<PartitionId, Root>, ReplicaError> {
-        if self.node().replica.first_hour() > request.terms.first {
+        if self.node().replica.recovery().first_hour() > request.terms.first {
             // The peer will retry.
             return Ok(BTreeMap::new());
         }
 
         let partitions: Vec<PartitionId> = request.roots.iter().map(|(partition, _)| *partition).collect();
-        let trees = self.node().replica.trees(&partitions, &request.terms).await?;
+        let trees = self.node().replica.recovery().trees(&partitions, &request.terms).await?;
         Ok(trees.into_iter().map(|(partition, tree)| (partition, tree.root())).collect())
     }
 
     pub(super) async fn serve_descend(&self, request: &Descend) -> Reply {
         let respond = |reply: &MerkleReply| Reply::new(ReplyBody::Descended(Descended::from(reply)));
         let Some(request) = request.read() else { return respond(&MerkleReply::Malformed) };
-        let mut responder = match MerkleResponder::new(&request, self.node().replica.first_hour()) {
+        let mut responder = match MerkleResponder::new(&request, self.node().replica.recovery().first_hour()) {
             Ok(responder) => responder,
             Err(reply) => return respond(&reply),
         };
 
         while let Some(wanted) = responder.next_read() {
             let partition = wanted.partition;
-            let read = match self.node().replica.merkle_scan(wanted, &request.terms).await {
+            let read = match self.node().replica.recovery().merkle_scan(wanted, &request.terms).await {
                 Ok(read) => read,
                 Err(error @ (ReplicaError::Stopping | ReplicaError::Overloaded)) => {
                     return replica_error_reply(&error);

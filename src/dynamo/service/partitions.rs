@@ -51,19 +51,19 @@ impl DataService {
 
         // Take the epoch and GC state before reading the page, so that a concurrent seal causes the page to be
         // rejected.
-        let epoch = replica.epoch(partition).0;
+        let epoch = replica.gc().epoch(partition).0;
         let gc_state = if fetch.after.is_empty() { self.gc_state_to_send(snapshot, partition) } else { None };
         let lesson = gc_state.map(|transfer| transfer.encode());
-        let was_synced = replica.counts_toward_quorum(partition);
+        let was_synced = replica.gc().counts_toward_quorum(partition);
 
-        let page = match replica.page(partition, fetch.after, max, inventory).await {
+        let page = match replica.recovery().page(partition, fetch.after, max, inventory).await {
             Ok(page) => page,
             Err(error) => return replica_error_reply(&error),
         };
 
-        let sealed = replica.sealed(partition).0;
+        let sealed = replica.gc().sealed(partition).0;
         // A gainer may have no other source, so it must wait until this copy has every write that it acknowledged.
-        let acked = if was_synced && replica.counts_toward_quorum(partition) { acked } else { 0 };
+        let acked = if was_synced && replica.gc().counts_toward_quorum(partition) { acked } else { 0 };
 
         let target = |stored: &Bytes| name_of(stored).map(|(id, generation)| target_of(&id, generation));
         let entries = page
@@ -88,8 +88,8 @@ impl DataService {
         let is_down = |store| store != snapshot.me && !up.is_up(store) && !snapshot.is_removed(store);
         let is_blocked = || partition_owners(&snapshot.chain.live()[0], partition).into_iter().any(is_down);
 
-        match replica.export_gc_state(partition) {
-            None if is_blocked() => replica.export_unfinished_gc_state(partition),
+        match replica.gc().export_gc_state(partition) {
+            None if is_blocked() => replica.gc().export_unfinished_gc_state(partition),
             state => state,
         }
     }
@@ -97,7 +97,7 @@ impl DataService {
     pub(super) async fn serve_digests(&self, list: ListDigests) -> Reply {
         let max = list.most.clamp(1, MAX_DIGESTS_PER_PAGE) as usize;
         let partition = PartitionId(list.partition);
-        let listed = self.node().replica.digests(partition, list.after, list.to, max).await;
+        let listed = self.node().replica.upkeep().digests(partition, list.after, list.to, max).await;
 
         // A copy that needs recovery must not confirm the caller's data: the caller could delete the last good copy.
         let health = self.node().replica.health();

@@ -28,7 +28,7 @@ impl DataService {
         let partition = found.place.partition;
 
         // Order matters: take the epoch before reading the record, and the sealed epoch after.
-        let epoch = self.node().replica.epoch(partition).0;
+        let epoch = self.node().replica.gc().epoch(partition).0;
         let mut expected = read.have.as_deref().and_then(Digest::from_slice);
         if expected.is_some() && self.node().env.buggify.at(rare_paths::IGNORE_MATCHING_DIGEST) {
             expected = None;
@@ -59,7 +59,7 @@ impl DataService {
             Ok(DigestRead::Loaded(Some(record))) => (CopyStatus::Object, Some(record)),
         };
 
-        let sealed = self.node().replica.sealed(partition).0;
+        let sealed = self.node().replica.gc().sealed(partition).0;
         Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed }))
     }
 

@@ -172,7 +172,7 @@ impl<'a> Batch<'a> {
         let time = proposer.inner.peers.clock().settled(time_left(self.deadline, proposer.inner.env.clock.now())).await;
         self.operations.iter().try_for_each(|queued| proposer.check_not_stale(&queued.plan))?;
         let attempt = proposer.inner.env.entropy.u64();
-        let gc_epoch = proposer.inner.replica.epoch(located.place.partition);
+        let gc_epoch = proposer.inner.replica.gc().epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.
         if gc_epoch.layout() != located.version() {
             return Err(RoundError::Retry(proposer.coordinator().client_error(&ReplicaError::Syncing)));
@@ -217,7 +217,7 @@ impl<'a> Batch<'a> {
         }
         let time = inner.peers.clock().settled(time_left(self.deadline, inner.env.clock.now())).await;
         let attempt = inner.env.entropy.u64();
-        let gc_epoch = inner.replica.epoch(located.place.partition);
+        let gc_epoch = inner.replica.gc().epoch(located.place.partition);
         let absent = Object::new();
         let (proposal, _) = self.execute(located, &absent, self.min_ballot, attempt, gc_epoch, time).await?;
         self.attempts.withdraw(attempt);

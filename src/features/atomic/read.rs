@@ -39,9 +39,9 @@ impl Proposer {
         // Leave time for the proposer.
         let began = env.clock.now();
         let deadline = began + time_left(deadline, began) / 4 * 3;
-        let gc_epoch = self.inner.replica.epoch(located.place.partition);
+        let gc_epoch = self.inner.replica.gc().epoch(located.place.partition);
         let (found, divergent) = self.read_majority(&located, plan, began, deadline).await.ok_or(any_ballot)?;
-        if is_peek && gc_epoch != self.inner.replica.epoch(located.place.partition) {
+        if is_peek && gc_epoch != self.inner.replica.gc().epoch(located.place.partition) {
             return Err(any_ballot);
         }
         let result_of = |state: Register| {

@@ -91,7 +91,7 @@ impl VoteCollector {
         let mut layouts = self.tally.requirement().layouts_of(proposer.inner.me);
         self.pending.push(Box::pin(async move {
             let mut committed = commit.await;
-            if !proposer.inner.replica.counts_toward_quorum(located.place.partition) {
+            if !proposer.inner.replica.gc().counts_toward_quorum(located.place.partition) {
                 committed = Err(ReplicaError::Syncing);
             }
             if proposer.coordinator().validate_local_read(&located).is_err() {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::kv::{ChangeCursor, Error, ErrorCode};
+use crate::kv::{ChangeCursor, Error};
 use crate::platform::transport::messages::changes::LogPosition;
 use crate::protocol::ring::FeedId;
 use crate::protocol::types::{Bucket, StoreId};
@@ -131,6 +131,7 @@ pub(super) fn hash_of(parts: &[&[u8]]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::ErrorCode;
 
     fn cursor(members: u64) -> Cursor {
         let position = LogPosition { offset: 1 << 40, time: 1_800_000_000_000 };

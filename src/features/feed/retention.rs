@@ -67,7 +67,7 @@ impl Feeds {
             }
             let uses_age = now.since(readable_since) >= retention.min(GRACE) && replica.identity().is_clock_confirmed();
             let oldest = if uses_age { wall.0.saturating_sub(retention.as_millis() as u64) } else { 0 };
-            match replica.trim_change_logs(Wall(oldest), max_bytes as u64).await {
+            match replica.upkeep().trim_change_logs(Wall(oldest), max_bytes as u64).await {
                 Ok(bytes) => drop(self.metrics.changes.log_bytes.set(bytes as i64)),
                 // A read-only store is reported elsewhere.
                 Err(ReplicaError::Overloaded | ReplicaError::ReadOnly(_) | ReplicaError::Stopping) => {}

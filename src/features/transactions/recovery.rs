@@ -56,7 +56,7 @@ impl CheckedAttempts {
 pub(super) fn start(transactor: &Arc<Transactor>) {
     let recovery = Arc::new(Recovery(Arc::clone(transactor)));
     let weak = Arc::downgrade(&recovery);
-    transactor.replica.register_transactions(weak);
+    transactor.replica.recovery().register_transactions(weak);
     transactor.env.tasks.spawn(async move {
         let mut searched = BTreeSet::new();
         loop {

@@ -100,7 +100,8 @@ impl Slot {
             let slot = slot.ok_or_else(|| Error::overloaded("this node is running too many transactions; retry"))?;
 
             // A snapshot that opens after this check waits for the slot.
-            if !transactor.replica.must_transaction_wait() || env.buggify.injects(Bug::CommitDuringSnapshot) {
+            if !transactor.replica.recovery().must_transaction_wait() || env.buggify.injects(Bug::CommitDuringSnapshot)
+            {
                 break slot;
             }
             drop(slot);

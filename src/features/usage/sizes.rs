@@ -61,7 +61,7 @@ impl Usage {
         };
         let mut sums = BTreeMap::<Box<[u8]>, Option<Sum>>::new();
         for partition in layout.grid().partitions() {
-            let is_counted = self.node.replica.visit_sizes(partition, |stored, size| {
+            let is_counted = self.node.replica.upkeep().visit_sizes(partition, |stored, size| {
                 if !sums.contains_key(stored.0) {
                     sums.insert(stored.0.into(), stored.parse().and_then(start_sum));
                 }
@@ -107,7 +107,8 @@ impl Usage {
         self.node.env.tasks.spawn(async move {
             for partition in layout.grid().partitions() {
                 // The expiry worker reports a lasting failure.
-                let _ = this.node.replica.deduct_expired(partition, |bucket| limited.contains_key(bucket)).await;
+                let _ =
+                    this.node.replica.upkeep().deduct_expired(partition, |bucket| limited.contains_key(bucket)).await;
             }
             let ended = this.node.env.clock.now();
             *this.next_deduction.lock() = ended + MAX_DEDUCTION_REST.min(REST_PER_DEDUCTION * ended.since(began));

@@ -168,9 +168,10 @@ impl Limiter {
     /// Admits a request after those that already wait in its queue.
     pub(super) async fn take_in_order(&self, rate: Rate<'_>, kind: Queue, clock: &dyn Clock) -> Admitted {
         let now = clock.now();
-        let queue = self
-            .with_state(rate, now, |state| state.take(now).is_err().then(|| Arc::clone(&state.queues[kind as usize])));
-        let Some(queue) = queue else { return Admitted::AtOnce };
+        let taken =
+            self.with_state(rate, now, |state| state.take(now).map_err(|_| Arc::clone(&state.queues[kind as usize])));
+        let Err(queue) = taken else { return Admitted::AtOnce };
+
         let _first = queue.lock().await;
         // A later request may have brought a new limit, which this one must not replace.
         let states = &self.0[rate.limited as usize];

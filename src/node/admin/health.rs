@@ -396,7 +396,7 @@ impl HealthCheck<'_> {
 
         if let Some(scrub) = scrub_view(self.node)
             && scrub.gaps > 0
-            && self.node.replica.file_damage().is_none()
+            && self.node.replica.upkeep().file_damage().is_none()
         {
             let text = format!(
                 "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
@@ -412,7 +412,7 @@ impl HealthCheck<'_> {
 
     fn check_disk(&self, list: &mut Warnings) {
         let health = self.node.replica.health();
-        let damage = self.node.replica.file_damage();
+        let damage = self.node.replica.upkeep().file_damage();
         if let Some(detail) = damage {
             let text = format!(
                 "a data file on this node is corrupt ({detail}), so compaction is off; check the disk, then stop the \

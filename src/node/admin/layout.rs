@@ -544,7 +544,7 @@ impl LayoutOperations {
     fn partition_bytes(&self, snapshot: &LayoutSnapshot) -> Option<u64> {
         let bytes_of = |partition| {
             let mut bytes = 0;
-            let is_counted = self.node.replica.visit_sizes(partition, |_, size| bytes += size.bytes);
+            let is_counted = self.node.replica.upkeep().visit_sizes(partition, |_, size| bytes += size.bytes);
             is_counted.then_some(bytes)
         };
 

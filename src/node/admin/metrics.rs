@@ -53,9 +53,9 @@ fn gauge(value: impl TryInto<i64>) -> i64 {
 
 fn update_storage_metrics(node: &NodeState) {
     let upkeep = &node.metrics.upkeep;
-    upkeep.store_damaged.set(node.replica.file_damage().is_some().into());
+    upkeep.store_damaged.set(node.replica.upkeep().file_damage().is_some().into());
     upkeep.longest_job.set(node.replica.longest_job().as_secs_f64());
-    upkeep.uncounted_partitions.set(gauge(node.replica.uncounted_partitions().len()));
+    upkeep.uncounted_partitions.set(gauge(node.replica.upkeep().uncounted_partitions().len()));
 
     if let Some(stats) = node.replica.storage().figures() {
         let metrics = &node.metrics.store;

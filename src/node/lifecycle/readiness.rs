@@ -198,7 +198,7 @@ impl ReadinessMonitor {
             gaps.push(UNCONFIRMED_CLOCK.into());
         }
 
-        if self.node.replica.file_damage().is_some() {
+        if self.node.replica.upkeep().file_damage().is_some() {
             gaps.push("this node's store is damaged, and needs a salvage".into());
         }
         let quarantined = health.quarantined().len();

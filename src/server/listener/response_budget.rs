@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Mutex, Notify};
 
-use crate::kv::{Error, ErrorCode, SiblingView};
+use crate::kv::{Error, SiblingView};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::request::Continuation;
@@ -252,6 +252,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::kv::ErrorCode;
 
     const MIB: usize = 1 << 20;
     const LONG: Duration = Duration::from_secs(3600);

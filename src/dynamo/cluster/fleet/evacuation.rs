@@ -106,8 +106,8 @@ impl<'a> Evacuation<'a> {
 
             let mut next = Some(Bytes::new());
             while let Some(after) = next {
-                let epoch = replica.epoch(partition).0;
-                let page = replica.page(partition, after, PAGE_BYTES, Inventory::default()).await?;
+                let epoch = replica.gc().epoch(partition).0;
+                let page = replica.recovery().page(partition, after, PAGE_BYTES, Inventory::default()).await?;
 
                 let mut writes = Vec::new();
                 for (stored, record) in page.entries {

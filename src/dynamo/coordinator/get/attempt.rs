@@ -226,11 +226,11 @@ impl ReadAttempt {
         let inner = &self.coordinator.inner;
         let partition = self.located.place.partition;
         let owns = self.located.route.live.len() == 1 && self.located.route.stores.contains(&inner.me);
-        if owns && inner.replica.missed_sealed_epoch(partition, sealed) {
+        if owns && inner.replica.gc().missed_sealed_epoch(partition, sealed) {
             let replica = inner.replica.clone();
             inner.env.tasks.spawn(async move {
                 // If the storage thread is busy, the next read detects the rollback again.
-                let _ = replica.flag_rollback(partition).await;
+                let _ = replica.gc().flag_rollback(partition).await;
             });
         }
     }

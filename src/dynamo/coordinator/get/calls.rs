@@ -64,9 +64,9 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
     let place = &located.place;
     let replica = &coordinator.inner.replica;
     // Order matters: take the epoch before reading the record, and the sealed epoch after.
-    let epoch = replica.epoch(place.partition);
+    let epoch = replica.gc().epoch(place.partition);
     let (found, digest) = replica.read_cached_with_digest(place)?;
-    let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
+    let epochs = GcEpochs { epoch, sealed: replica.gc().sealed(place.partition) };
     let memory = coordinator.inner.read_memory.local.try_keep(&found)?;
 
     let was_read = found.is_ok();
@@ -85,13 +85,13 @@ pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> Bo
 
     Box::pin(async move {
         let replica = &inner.replica;
-        let epoch = replica.epoch(place.partition);
+        let epoch = replica.gc().epoch(place.partition);
         let (found, memory) = match validation {
             Ok(()) => inner.read_memory.local.load(|| replica.read_after_miss(place.clone())).await,
             Err(error) => (Err(error), RecordPermit::default()),
         };
 
-        let epochs = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
+        let epochs = GcEpochs { epoch, sealed: replica.gc().sealed(place.partition) };
         let was_read = found.is_ok();
         let reply = reply_of_read(found, None);
         if was_read && matches!(reply, ReplicaReply::NoVote(_)) {

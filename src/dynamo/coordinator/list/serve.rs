@@ -119,7 +119,8 @@ pub(super) async fn scan_local_keys(
     let replica = &coordinator.inner.replica;
     let mut read: Vec<WirePartitionEpochs> = Vec::new();
     if wanted.dead {
-        let under = |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
+        let under =
+            |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.gc().epoch(*at).0, sealed: 0 };
         read.extend(partitions.iter().map(under));
     }
 
@@ -135,12 +136,12 @@ pub(super) async fn scan_local_keys(
     for &at in &partitions {
         if let Some(Err(rejection)) = changed.map(|changed| changed.validate_read(named, at, &wanted.bucket)) {
             unlisted.push(leave_out(at.0, rejection).map_err(outdated)?);
-        } else if current.is_none() || !replica.counts_toward_quorum(at) {
+        } else if current.is_none() || !replica.gc().counts_toward_quorum(at) {
             unlisted.push(UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() });
         }
     }
 
-    read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
+    read.iter_mut().for_each(|under| under.sealed = replica.gc().sealed(PartitionId(under.partition)).0);
     let mut listed = listed_message(listing, unlisted, savings);
     read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
     listed.read = read;

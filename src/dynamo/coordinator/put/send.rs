@@ -143,7 +143,7 @@ impl WriteTask {
         }
 
         let budget = self.call_budget();
-        let sealed = coordinator.inner.replica.highest_known_sealed(located.place.partition);
+        let sealed = coordinator.inner.replica.gc().highest_known_sealed(located.place.partition);
         let send = move |coordinator: &Coordinator, located: &ObjectRoute, record, epoch| {
             let keep = located.hint_request(owner, record, epoch, sealed, flush);
             coordinator.call_replica(located, to, RequestBody::Keep(keep), budget)
@@ -274,7 +274,8 @@ impl Coordinator {
         let id = name_of(&place.stored)?.0;
         let snapshot = layout_manager.snapshot()?;
         let owns = snapshot.can_coordinate(place.partition, &id.bucket);
-        let epoch = if owns { replica.epoch(place.partition) } else { replica.unowned_epoch(place.partition) };
+        let epoch =
+            if owns { replica.gc().epoch(place.partition) } else { replica.gc().unowned_epoch(place.partition) };
 
         let record = replica.read_for_recovery(place.clone()).await.ok()??;
         let covers = decode_head(&record).is_ok_and(|head| head.context.covers(dot));

@@ -11,7 +11,7 @@ use crate::protocol::types::{Bucket, PartitionId};
 /// whose owners are up.
 pub(super) async fn release(worker: &AntiEntropy, snapshot: &LayoutSnapshot) {
     let Inner { env, replica, peers, .. } = &*worker.inner;
-    let mut partitions: BTreeSet<PartitionId> = replica.expiry_holds().held_partitions().into_iter().collect();
+    let mut partitions: BTreeSet<PartitionId> = replica.upkeep().expiry_holds().held_partitions().into_iter().collect();
     if partitions.is_empty() || !replica.identity().is_clock_confirmed() {
         return;
     }
@@ -45,11 +45,11 @@ pub(super) async fn release(worker: &AntiEntropy, snapshot: &LayoutSnapshot) {
 
     for partition in partitions {
         if !incomplete.contains(&partition) {
-            replica.expiry_holds().release(partition, began);
+            replica.upkeep().expiry_holds().release(partition, began);
             continue;
         }
         for bucket in reachable_buckets(partition) {
-            replica.expiry_holds().release_bucket(partition, bucket, began);
+            replica.upkeep().expiry_holds().release_bucket(partition, bucket, began);
         }
     }
 }

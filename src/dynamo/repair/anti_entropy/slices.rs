@@ -48,7 +48,7 @@ impl Comparison<'_> {
                 return Ok(Ending::Unsupported);
             }
 
-            let scan = || inner.replica.read_slice(&rest, params, SliceBudget::INITIATOR);
+            let scan = || inner.replica.recovery().read_slice(&rest, params, SliceBudget::INITIATOR);
             let mut slice = inner.replica.retry_if_overloaded(scan).await?;
             let Some(findings) = self.walk_slice(params, &mut slice).await? else { return Ok(Ending::Unsupported) };
             let last = slice.range().through.clone();
@@ -70,7 +70,7 @@ impl Comparison<'_> {
         let mut walk = Walk::below(params.clone(), &slice.range().leaves);
         let mut differences = Vec::new();
         loop {
-            let plans = walk.next_reads(self.worker.inner.replica.first_hour());
+            let plans = walk.next_reads(self.worker.inner.replica.recovery().first_hour());
             if plans.is_empty() {
                 return Ok(Some(Findings { differences, unfinished: walk.unfinished().clone() }));
             }

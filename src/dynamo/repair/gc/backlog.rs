@@ -28,7 +28,7 @@ impl Reaper {
         let mut last_scans = self.lock_state().backlog.clone();
         let current = |partition: PartitionId| {
             let is_mine = |bucket: &Bucket| gc_coordinator(layout, partition, Some(bucket), is_up) == Some(snapshot.me);
-            let count = replica.count_tombstones(partition, before, is_mine);
+            let count = replica.upkeep().count_tombstones(partition, before, is_mine);
             let scan = last_scans.remove(&partition).unwrap_or_default();
             let deletions = if count.is_complete { count.total } else { count.total.max(scan.deletions) };
             // The last scan saw exact ages.
@@ -44,9 +44,9 @@ impl Reaper {
         let rest = |worked| worker.rest_or_pause(Priority::High, worked);
         loop {
             let mut has_failed = false;
-            for partition in replica.uncounted_partitions() {
+            for partition in replica.upkeep().uncounted_partitions() {
                 worker.wait_if_paused().await;
-                if let Err(error) = replica.complete_census(partition, rest).await {
+                if let Err(error) = replica.upkeep().complete_census(partition, rest).await {
                     debug!(%partition, fault = %error, "cannot count a partition's keys; will retry");
                     has_failed = true;
                 }
@@ -54,7 +54,7 @@ impl Reaper {
             if has_failed {
                 env.clock.sleep(RETRY_DELAY).await;
             } else {
-                replica.wait_for_uncounted_partition().await;
+                replica.upkeep().wait_for_uncounted_partition().await;
             }
         }
     }

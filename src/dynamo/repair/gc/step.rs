@@ -36,10 +36,11 @@ pub async fn execute_gc_step(
     let owned = live.iter().any(owns);
 
     // Include the local sealed epoch, in case the node stopped during rollback recovery.
-    let behind = owned && replica.missed_sealed_epoch(partition, Epoch(request.sealed).max(replica.sealed(partition)));
+    let behind =
+        owned && replica.gc().missed_sealed_epoch(partition, Epoch(request.sealed).max(replica.gc().sealed(partition)));
     if behind {
         // Report the rollback, and take no part in rounds until resynced.
-        replica.flag_rollback(partition).await?;
+        replica.gc().flag_rollback(partition).await?;
         if request.step() != GcRequestStep::Ask {
             return Err(ReplicaError::Syncing);
         }
@@ -48,13 +49,13 @@ pub async fn execute_gc_step(
     let refused = step(replica, snapshot, has_reported, partition, request).await?.err();
     // The coordinator may already have dropped older layouts. Until this node has too, it still accepts data and hints
     // under them, so being empty now is no guarantee.
-    let leftover = if owned { !owns(snapshot.newest()) } else { !replica.is_partition_empty(partition)? };
+    let leftover = if owned { !owns(snapshot.newest()) } else { !replica.gc().is_partition_empty(partition)? };
     let accepts_hints = || holders(live, partition).contains(&snapshot.me);
-    let keeps = !owned && (accepts_hints() || !replica.has_no_hinted_objects(partition).await?);
+    let keeps = !owned && (accepts_hints() || !replica.gc().has_no_hinted_objects(partition).await?);
 
     let Refused { why, differs } = refused.clone().unwrap_or_default();
-    let status = GcReply::new(&replica.rounds(partition));
-    let syncing = owned && !replica.counts_toward_quorum(partition);
+    let status = GcReply::new(&replica.gc().rounds(partition));
+    let syncing = owned && !replica.gc().counts_toward_quorum(partition);
     let damaged = owned && replica.health().is_damaged(partition);
     Ok(GcReply { done: refused.is_none(), detail: why, differs, leftover, keeps, syncing, behind, damaged, ..status })
 }
@@ -83,7 +84,7 @@ async fn step(
     };
 
     let no = |reason: &dyn std::fmt::Display| Err(Refused { why: reason.to_string(), differs: Vec::new() });
-    if replica.snapshot_in_progress() {
+    if replica.recovery().snapshot_in_progress() {
         return Ok(no(&"a snapshot is in progress"));
     }
 
@@ -104,7 +105,7 @@ async fn step(
             let layout = snapshot.newest().clone();
             let me = snapshot.me;
             let owns = move |bucket: &Bucket| replicas_of(&layout, partition, Some(bucket)).contains(me);
-            match replica.mark(partition, round, stable_in, Arc::new(owns)).await? {
+            match replica.gc().mark(partition, round, stable_in, Arc::new(owns)).await? {
                 Ok(()) => Ok(()),
                 Err(GcMarkError::Differs(differs)) => {
                     let why = GcMarkError::Differs(differs.clone()).to_string();
@@ -114,18 +115,18 @@ async fn step(
             }
         }
         GcRequestStep::Drain => {
-            if replica.drain(partition, id.epoch).await? {
+            if replica.gc().drain(partition, id.epoch).await? {
                 Ok(())
             } else {
                 // After an undetected rollback, this shows which hints the owners will never accept.
-                replica.record_peer_epochs(partition, Epoch(request.sealed), Epoch::FIRST).await?;
+                replica.gc().record_peer_epochs(partition, Epoch(request.sealed), Epoch::FIRST).await?;
                 no(&"it has undelivered hints from before the GC round")
             }
         }
-        GcRequestStep::Seal => replica.seal(partition, id).await?.or_else(|reason| no(&reason)),
-        GcRequestStep::Drop => replica.drop_round(partition, id).await?.map(drop).or_else(|reason| no(&reason)),
+        GcRequestStep::Seal => replica.gc().seal(partition, id).await?.or_else(|reason| no(&reason)),
+        GcRequestStep::Drop => replica.gc().drop_round(partition, id).await?.map(drop).or_else(|reason| no(&reason)),
         GcRequestStep::Forget => {
-            replica.forget_round(partition, id, request.given_up).await?;
+            replica.gc().forget_round(partition, id, request.given_up).await?;
             Ok(())
         }
     })

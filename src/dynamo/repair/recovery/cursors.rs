@@ -38,8 +38,9 @@ impl<'a> Cursors<'a> {
         resync_token: u64,
         live: &[u64],
     ) -> Result<Self, ReplicaError> {
-        let stored =
-            Stored::decode(replica.resync_progress(partition).await?).ok().filter(|stored| stored.live == live);
+        let stored = Stored::decode(replica.recovery().resync_progress(partition).await?)
+            .ok()
+            .filter(|stored| stored.live == live);
         let stored = stored.unwrap_or_else(|| Stored { live: live.to_vec(), ..Stored::default() });
         Ok(Self { replica, partition, resync_token, stored: Mutex::new(stored) })
     }
@@ -52,8 +53,13 @@ impl<'a> Cursors<'a> {
     /// Records that all of a source's objects up to `last` are merged.
     pub(super) async fn advance(&self, source: StoreId, last: &[u8]) -> Result<(), ReplicaError> {
         self.stored.lock().copied_through.insert(key_of(source), last.to_vec());
-        let save =
-            || self.replica.save_resync_progress(self.partition, self.resync_token, self.stored.lock().encode_to_vec());
+        let save = || {
+            self.replica.recovery().save_resync_progress(
+                self.partition,
+                self.resync_token,
+                self.stored.lock().encode_to_vec(),
+            )
+        };
         self.replica.retry_if_overloaded(save).await
     }
 }

@@ -63,7 +63,7 @@ impl RecoveryWorker {
         if !groups.iter().all(has_majority) {
             return Err(RepairError::GcEpochsUnknown);
         }
-        Ok(self.replica.record_peer_epochs(partition, sealed, epoch).await?)
+        Ok(self.replica.gc().record_peer_epochs(partition, sealed, epoch).await?)
     }
 
     /// Requests each replica's GC status. The request carries `sealed`, which lets a replica detect its own rollback.
@@ -101,7 +101,7 @@ impl RecoveryWorker {
         partition: PartitionId,
         others: &[StoreId],
     ) -> Result<Vec<StoreId>, RepairError> {
-        let mut sealed = self.replica.sealed(partition);
+        let mut sealed = self.replica.gc().sealed(partition);
         let mut response = Vec::new();
         // The second pass sends the highest sealed epoch, so that other rolled-back replicas notice.
         for _ in 0..2 {
@@ -109,14 +109,14 @@ impl RecoveryWorker {
             sealed = response.iter().map(|(_, response)| Epoch(response.sealed)).fold(sealed, Epoch::max);
         }
 
-        if self.replica.missed_sealed_epoch(partition, sealed) {
+        if self.replica.gc().missed_sealed_epoch(partition, sealed) {
             let max = response.iter().map(|(_, response)| response.sealed).max();
             response.retain(|(_, response)| Some(response.sealed) == max);
             // A replica that is only unsynced can still provide GC state; a rolled-back one cannot.
             response.sort_by_key(|(_, response)| (response.behind, response.syncing));
             return Ok(response.into_iter().map(|(store, _)| store).collect());
         }
-        self.replica.refuse_before(partition, sealed).await?;
+        self.replica.gc().refuse_before(partition, sealed).await?;
         Ok(Vec::new())
     }
 
@@ -187,7 +187,7 @@ impl RecoveryWorker {
             })
         };
 
-        let deleted = self.replica.reset_partition(partition, transfer, sealed, Arc::new(shared)).await?;
+        let deleted = self.replica.gc().reset_partition(partition, transfer, sealed, Arc::new(shared)).await?;
         // The data copied so far was deleted too.
         self.copied().completed_sources.remove(&partition);
         error!(%partition, deleted, "this data directory was rolled back to before a tombstone GC round; deleted the partition to resync it \

@@ -49,14 +49,14 @@ pub(super) fn id_of(round: SnapshotRoundId) -> String {
 
 /// Removes incomplete store copies, unless a snapshot is in progress.
 pub(super) async fn clear_unfinished(replica: &Replica) -> Result<(), StorageError> {
-    if replica.snapshot_part(|part| part.round()).is_some() {
+    if replica.recovery().snapshot_part(|part| part.round()).is_some() {
         return Ok(());
     }
     let clear = |copies: &dyn Copies| {
         let unfinished = copies.list()?.into_iter().filter(|(_, note)| note.is_none());
         unfinished.map(|(name, _)| name).try_for_each(|name| copies.remove(&name))
     };
-    replica.with_copies(clear).await
+    replica.recovery().with_copies(clear).await
 }
 
 /// Handles a request to run a snapshot step, or to list or remove snapshots.
@@ -84,24 +84,27 @@ pub async fn handle_snapshot_request(
         return done();
     };
 
-    let (status, opening) = replica.snapshot_part(|part| {
+    let (status, opening) = replica.recovery().snapshot_part(|part| {
         // An aborted round's copy may have the same name, and is removed once it is complete.
-        if step == SnapshotStep::Open && part.round().is_none() && replica.is_copying().load(Ordering::Acquire) {
+        if step == SnapshotStep::Open
+            && part.round().is_none()
+            && replica.recovery().is_copying().load(Ordering::Acquire)
+        {
             return (SnapshotStepStatus::Busy, 0);
         }
         let status = part.request_step(round, step, request.opening);
         if step == SnapshotStep::Copy && status == SnapshotStepStatus::Begin {
-            replica.is_copying().store(true, Ordering::Release);
+            replica.recovery().is_copying().store(true, Ordering::Release);
         }
         (status, part.opening())
     });
     // Only the current round's coordinator resets the timeout.
     if !matches!(status, SnapshotStepStatus::Busy | SnapshotStepStatus::Lost) {
-        replica.record_snapshot_contact();
+        replica.recovery().record_snapshot_contact();
     }
 
     let newest = layout_manager.newest_version();
-    let weight = replica.copy_weight();
+    let weight = replica.recovery().copy_weight();
     let taken = SnapshotStepReply {
         newest,
         bytes: weight.bytes,
@@ -131,7 +134,7 @@ pub async fn handle_snapshot_request(
 }
 
 async fn list_copies(replica: &Replica) -> Result<SnapshotStepReply, StorageError> {
-    let copies = replica.with_copies(complete_copies).await?;
+    let copies = replica.recovery().with_copies(complete_copies).await?;
     let manifests = copies.iter().filter_map(|(_, manifest)| Manifest::decode(manifest).ok());
     // Omit the encoded layout, which is most of a manifest's size.
     let manifests = manifests.map(|manifest| Manifest { encoded: String::new(), ..manifest }.encode().into());
@@ -144,11 +147,11 @@ async fn remove_complete_copy(replica: &Replica, name: String) -> Result<(), Sto
         let is_complete = complete_copies(copies)?.iter().any(|(kept, _)| *kept == name);
         if is_complete { copies.remove(&name) } else { Ok(()) }
     };
-    replica.with_copies(remove).await
+    replica.recovery().with_copies(remove).await
 }
 
 async fn has_complete_copy(replica: &Replica, round: SnapshotRoundId) -> bool {
-    let kept = replica.with_copies(complete_copies).await;
+    let kept = replica.recovery().with_copies(complete_copies).await;
     kept.is_ok_and(|kept| kept.iter().any(|(_, manifest)| manifest_matches_round(round, manifest)))
 }
 
@@ -164,13 +167,13 @@ async fn run_step(
         SnapshotStep::Copy => copy(&replica, &layout_manager, &request).await,
         SnapshotStep::Weigh => {
             let name = request.name.clone();
-            let weighed = replica.with_copies(move |copies| copies.weigh(&name)).await;
-            weighed.map(|weight| replica.note_copy_weight(weight)).map_err(StepError::from)
+            let weighed = replica.recovery().with_copies(move |copies| copies.weigh(&name)).await;
+            weighed.map(|weight| replica.recovery().note_copy_weight(weight)).map_err(StepError::from)
         }
         SnapshotStep::Finish => {
             let name = request.name.clone();
             let manifest = request.manifest.clone();
-            replica.with_copies(move |copies| copies.note(&name, &manifest)).await.map_err(StepError::from)
+            replica.recovery().with_copies(move |copies| copies.note(&name, &manifest)).await.map_err(StepError::from)
         }
     };
 
@@ -180,12 +183,12 @@ async fn run_step(
     }
 
     let left = done.is_ok() && step > SnapshotStep::Open;
-    if !replica.snapshot_part(|part| part.complete_step(round, step, done)) && left {
+    if !replica.recovery().snapshot_part(|part| part.complete_step(round, step, done)) && left {
         // The round was aborted while this step ran.
         remove_copy(&replica, round, request.name, true).await;
     }
     if step == SnapshotStep::Copy {
-        replica.is_copying().store(false, Ordering::Release);
+        replica.recovery().is_copying().store(false, Ordering::Release);
     }
 }
 
@@ -206,7 +209,7 @@ async fn open(
     layout_manager: &LayoutManager,
     request: &SnapshotStepRequest,
 ) -> Result<(), StepError> {
-    replica.wait_for_queued_operations().await?;
+    replica.recovery().wait_for_queued_operations().await?;
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
     // Writes bypass the snapshot's owners only after those that give up a partition have switched their reads.
     let has_owners = |layout: Layout| has_same_placement(&layout, layouts.view().read_layout());
@@ -225,7 +228,7 @@ async fn open(
         return Err(StepError::DiskFull);
     }
 
-    if let Some(transactions) = replica.running_transactions()
+    if let Some(transactions) = replica.recovery().running_transactions()
         && !transactions.finish().await
     {
         return Err(StepError::Transactions);
@@ -237,7 +240,7 @@ async fn open(
         unfinished.into_iter().try_for_each(|(name, _)| copies.remove(&name))?;
         Ok(kept.iter().any(|(kept, _)| *kept == name))
     };
-    if replica.with_copies(taken).await? { Err(StepError::NameTaken(request.name.clone())) } else { Ok(()) }
+    if replica.recovery().with_copies(taken).await? { Err(StepError::NameTaken(request.name.clone())) } else { Ok(()) }
 }
 
 async fn copy(
@@ -246,7 +249,7 @@ async fn copy(
     request: &SnapshotStepRequest,
 ) -> Result<(), StepError> {
     let name = request.name.clone();
-    replica.with_copies(move |copies| copies.make(&name)).await?;
+    replica.recovery().with_copies(move |copies| copies.make(&name)).await?;
 
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
     let layout = layout_of(request).or_else(|| layouts.chain.get(request.layout).cloned());
@@ -269,8 +272,8 @@ fn emptied_since<'a>(layout: &Layout, newest: &'a Layout) -> Option<&'a Bucket> 
 }
 
 async fn abort_on_timeout(env: Env, replica: Replica, round: SnapshotRoundId, name: String) {
-    while replica.snapshot_part(|part| part.round()) == Some(round) {
-        if replica.time_since_snapshot_contact() >= GIVES_UP_AFTER {
+    while replica.recovery().snapshot_part(|part| part.round()) == Some(round) {
+        if replica.recovery().time_since_snapshot_contact() >= GIVES_UP_AFTER {
             info!(name, "aborting the snapshot because its coordinator stopped responding");
             return abort_round(&replica, round, name).await;
         }
@@ -280,14 +283,14 @@ async fn abort_on_timeout(env: Env, replica: Replica, round: SnapshotRoundId, na
 
 /// Aborts a snapshot round and removes its store copy.
 async fn abort_round(replica: &Replica, round: SnapshotRoundId, name: String) {
-    let was_active = replica.snapshot_part(|part| part.forget(round));
+    let was_active = replica.recovery().snapshot_part(|part| part.forget(round));
     remove_copy(replica, round, name, was_active).await;
 }
 
 /// Removes a round's store copy. `was_active` means that the round was active here, so a copy without a manifest
 /// belongs to it.
 async fn remove_copy(replica: &Replica, round: SnapshotRoundId, name: String, was_active: bool) {
-    let removed = replica.with_copies(move |copies| {
+    let removed = replica.recovery().with_copies(move |copies| {
         let found = copies.list()?.into_iter().find(|(kept, _)| *kept == name);
         // An unrelated snapshot may have the same name.
         let is_own = match found {

@@ -55,12 +55,12 @@ impl Preparation {
         let deadline = self.env.deadline_in(DISK_TIMEOUT);
         let flush = async {
             self.replica.probe_disk().await;
-            self.replica.wait_for_queued_operations().await
+            self.replica.recovery().wait_for_queued_operations().await
         };
 
         let is_hung = !matches!(self.env.timeout(DISK_TIMEOUT, flush).await, Ok(Ok(())));
         if !is_hung {
-            let _may_continue = self.env.timeout(deadline.left(), self.replica.prepare_copy()).await;
+            let _may_continue = self.env.timeout(deadline.left(), self.replica.recovery().prepare_copy()).await;
         }
         DiskCheck { is_hung }
     }
@@ -79,9 +79,9 @@ impl Preparation {
     }
 
     async fn hold_here(&self, request: &HoldTransactions) {
-        self.replica.hold_transactions(if request.holds { MAX_PAUSE } else { Duration::ZERO });
+        self.replica.recovery().hold_transactions(if request.holds { MAX_PAUSE } else { Duration::ZERO });
         if request.holds
-            && let Some(transactions) = self.replica.running_transactions()
+            && let Some(transactions) = self.replica.recovery().running_transactions()
         {
             let _may_remain = self.env.timeout(FINISH_TIMEOUT, transactions.finish()).await;
         }

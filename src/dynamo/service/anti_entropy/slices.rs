@@ -49,7 +49,7 @@ impl SliceServer {
         let Some((range, request)) = request.range().zip(request.descend.read()) else {
             return compared(&MerkleReply::Malformed);
         };
-        let mut responder = match MerkleResponder::new(&request, self.replica.first_hour()) {
+        let mut responder = match MerkleResponder::new(&request, self.replica.recovery().first_hour()) {
             Ok(responder) => responder,
             Err(reply) => return compared(&reply),
         };
@@ -79,7 +79,7 @@ impl SliceServer {
             return Ok(slice);
         }
 
-        let slice = Arc::new(self.replica.read_slice(range, params, SliceBudget::RESPONDER).await?);
+        let slice = Arc::new(self.replica.recovery().read_slice(range, params, SliceBudget::RESPONDER).await?);
         self.keep(peer, &slice);
         Ok(slice)
     }
