@@ -49,6 +49,8 @@ use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, Setting, StoreId};
 
+/// Longest wait for room in the storage queue. A repair delays newer layouts meanwhile.
+const OVERLOAD_LIMIT: Duration = Duration::from_secs(10);
 /// Timeout of one request. The peer may have to scan all keys of many partitions.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_CONCURRENT_EXCHANGES: usize = 16;
@@ -535,7 +537,7 @@ impl Comparison<'_> {
         let replica = &self.worker.inner.replica;
         for _ in 0..TRIES {
             // Unsynced partitions are omitted; recovery handles them first.
-            let trees = replica.retry_if_overloaded(|| replica.recovery().trees(partitions, params)).await?;
+            let trees = replica.retry_for(OVERLOAD_LIMIT, || replica.recovery().trees(partitions, params)).await?;
             let roots: Vec<(PartitionId, Root)> = trees.iter().map(|(at, tree)| (*at, tree.root())).collect();
             let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok(Default::default()) };
 
@@ -580,7 +582,9 @@ impl Comparison<'_> {
             let mut read = BTreeMap::new();
             for item in wanted {
                 let partition = item.partition;
-                match replica.retry_if_overloaded(|| replica.recovery().merkle_scan(item.clone(), walk.params())).await
+                match replica
+                    .retry_for(OVERLOAD_LIMIT, || replica.recovery().merkle_scan(item.clone(), walk.params()))
+                    .await
                 {
                     Ok(found) => read.extend(found.map(|found| (partition, found))),
                     // Continue with the other partitions; this one stays unfinished.
@@ -681,7 +685,7 @@ impl Comparison<'_> {
 
         // Send the local copy first. If the peer was merely stale, the following read needs only a digest match.
         if difference.exchange != Exchange::Fetch
-            && let Some(record) = replica.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?
+            && let Some(record) = replica.retry_for(OVERLOAD_LIMIT, || replica.read_for_recovery(place.clone())).await?
         {
             bytes = Some(record.len() as u64);
             sent = Some(Bytes::copy_from_slice(&digest_of_record(&record).0));
@@ -706,7 +710,7 @@ impl Comparison<'_> {
                 let epoch = Epoch(copy.epoch);
                 let merge =
                     || merge_into(replica, layout, *window, target.clone(), record.clone(), epoch, MergeCause::Repair);
-                replica.retry_if_overloaded(merge).await?;
+                replica.retry_for(OVERLOAD_LIMIT, merge).await?;
             }
         }
         refused.map_or(Ok(bytes), Err)

@@ -54,6 +54,8 @@ use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
 
+/// Longest wait for room in the storage queue. A delivery delays newer layouts meanwhile.
+const OVERLOAD_LIMIT: Duration = Duration::from_secs(1);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum objects in flight per target.
 const WINDOW: usize = 256;
@@ -559,7 +561,7 @@ impl Hints {
 
     async fn page(&self, target: StoreId, after: &Bytes) -> Result<HintPage, ReplicaError> {
         let replica = &self.inner.replica;
-        replica.retry_if_overloaded(|| replica.hints_of(target, after.clone(), PAGE)).await
+        replica.retry_for(OVERLOAD_LIMIT, || replica.hints_of(target, after.clone(), PAGE)).await
     }
 
     /// Removes a hint, unless it has changed since it was read.
@@ -571,7 +573,9 @@ impl Hints {
         reason: HintEnd,
     ) -> Result<(), DeliveryError> {
         let replica = &self.inner.replica;
-        Ok(replica.retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason)).await?)
+        Ok(replica
+            .retry_for(OVERLOAD_LIMIT, || replica.remove_hint(target, stored.clone(), hint.revision, reason))
+            .await?)
     }
 
     /// Delivers, redirects or drops one hint. Returns the target's latency after a direct delivery.
@@ -664,7 +668,7 @@ impl Hints {
         let own = match hint {
             Hint { kept: Some(_), refers: false, .. } => None,
             Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
-            _ => replica.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?,
+            _ => replica.retry_for(OVERLOAD_LIMIT, || replica.read_for_recovery(place.clone())).await?,
         };
 
         Ok(match (&hint.kept, own) {
@@ -740,7 +744,7 @@ impl Delivery<'_> {
             let digest = digest_of_record(&self.write.record);
             let store =
                 || replica.store_reference_hints_since(self.place.clone(), digest, missed.clone(), Some(hint.since));
-            replica.retry_if_overloaded(store).await?;
+            replica.retry_for(OVERLOAD_LIMIT, store).await?;
         }
         Ok(None)
     }
@@ -766,7 +770,7 @@ impl Delivery<'_> {
                 cause: MergeCause::Repair,
                 epoch: Epoch(*epoch),
             };
-            replica.retry_if_overloaded(|| replica.merge(merge.clone())).await.map_err(local_store_error)?;
+            replica.retry_for(OVERLOAD_LIMIT, || replica.merge(merge.clone())).await.map_err(local_store_error)?;
         }
 
         if self.is_owner(self.target) {
@@ -786,7 +790,7 @@ impl Delivery<'_> {
                 since: Some(hint.since),
             };
             replica
-                .retry_if_overloaded(|| replica.store_value_hint(request.clone()))
+                .retry_for(OVERLOAD_LIMIT, || replica.store_value_hint(request.clone()))
                 .await
                 .map_err(local_store_error)?;
         }

@@ -47,6 +47,8 @@ use crate::protocol::ring::sync::PendingTransfer;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
+/// Time after which a transfer that waits for room in the storage queue looks for a pause or a newer layout.
+const OVERLOAD_LIMIT: Duration = Duration::from_millis(100);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: u32 = 1 << 20;
 /// The size of a page on a busy cluster. Clients' writes wait while a storage thread reads or merges one.
@@ -362,7 +364,10 @@ impl Transfers {
                 (Inventory::default(), 0)
             } else {
                 let scan = || replica.recovery().inventory(partition, after.clone(), max_bytes as usize);
-                replica.retry_if_overloaded(scan).await.map_err(TransferError::failed)?
+                match replica.retry_for(OVERLOAD_LIMIT, scan).await {
+                    Err(ReplicaError::Overloaded) => continue,
+                    scanned => scanned.map_err(TransferError::failed)?,
+                }
             };
 
             let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes, held: inventory.encode() };

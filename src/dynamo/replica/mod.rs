@@ -209,8 +209,8 @@ impl Inner {
 /// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
 #[derive(Debug)]
 pub struct PendingWrite {
-    early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
-    done: oneshot::Receiver<shard::Merged>,
+    versioned: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
+    committed: oneshot::Receiver<shard::Merged>,
     claim: Claim,
     _span: Option<Box<OpenSpan>>,
 }
@@ -222,7 +222,7 @@ impl PendingWrite {
     }
 
     pub(crate) async fn versioned_or_rejected(&mut self) -> Result<VersionedWrite, WriteFailure> {
-        (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping.into()))
+        (&mut self.versioned).await.unwrap_or(Err(ReplicaError::Stopping.into()))
     }
 
     /// Returns the claim that withdraws the write, if it is taken before the write has its dot.
@@ -232,7 +232,7 @@ impl PendingWrite {
 
     /// Waits for the local commit and returns whether it was flushed.
     pub async fn durable(self) -> Result<bool, ReplicaError> {
-        self.done.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
+        self.committed.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 }
 
@@ -371,13 +371,13 @@ impl Replica {
     /// Queues a client's write at the shard of its partition.
     pub(crate) fn queue_write(&self, write: LocalWrite) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
-        let (early, early_answer) = oneshot::channel();
-        let (done, done_answer) = oneshot::channel();
+        let (on_version, versioned) = oneshot::channel();
+        let (on_commit, committed) = oneshot::channel();
         let span = self.commit_span(write.flush);
         let claim = Claim::default();
         let partition = write.place.partition;
-        self.send(partition, Op::ClientWrite { write: Box::new(write), claim: claim.clone(), early, done })?;
-        Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
+        self.send(partition, Op::ClientWrite { write: Box::new(write), claim: claim.clone(), on_version, on_commit })?;
+        Ok(PendingWrite { versioned, committed, claim, _span: span })
     }
 
     /// Starts the span of a write's time in the storage queue and on the disk, if its trace is sampled.
@@ -444,8 +444,17 @@ impl Replica {
         &self,
         job: impl FnMut() -> F,
     ) -> Result<T, ReplicaError> {
+        self.retry_for(Duration::MAX, job).await
+    }
+
+    /// Like [`Self::retry_if_overloaded`], for work that delays a layout change or a peer while it waits.
+    pub(crate) async fn retry_for<T, F: Future<Output = Result<T, ReplicaError>>>(
+        &self,
+        limit: Duration,
+        job: impl FnMut() -> F,
+    ) -> Result<T, ReplicaError> {
         let delay_after = |error: &_, _| matches!(error, ReplicaError::Overloaded).then_some(OVERLOAD_BACKOFF);
-        Deadline::after(&*self.inner.clock, Duration::MAX).retry(job, delay_after).await
+        Deadline::after(&*self.inner.clock, limit).retry(job, delay_after).await
     }
 
     /// Simulates a full storage queue when fault injection is enabled.

@@ -49,7 +49,7 @@ impl Comparison<'_> {
             }
 
             let scan = || inner.replica.recovery().read_slice(&rest, params, SliceBudget::INITIATOR);
-            let mut slice = inner.replica.retry_if_overloaded(scan).await?;
+            let mut slice = inner.replica.retry_for(super::OVERLOAD_LIMIT, scan).await?;
             let Some(findings) = self.walk_slice(params, &mut slice).await? else { return Ok(Ending::Unsupported) };
             let last = slice.range().through.clone();
             drop(slice);
