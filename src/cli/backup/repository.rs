@@ -30,7 +30,7 @@ use super::error::{MAX_MANIFEST_BYTES, ManifestError};
 use super::manifest::is_hex;
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
-use crate::platform::env::Env;
+use crate::platform::env::{Deadline, Env};
 use crate::platform::storage::directories::with_path;
 use crate::protocol::snapshot::is_valid_name;
 
@@ -435,9 +435,10 @@ pub(super) async fn read_object(
         };
 
         let is_remote = matches!(repository.location, Location::S3 { .. });
-        if !is_remote || deadline.get_or_insert(env.deadline_in(repository.retry_for)).has_passed() {
+        if !is_remote || deadline.is_some_and(Deadline::has_passed) {
             return Err(repository.error(&error));
         }
+        deadline.get_or_insert(env.deadline_in(repository.retry_for));
 
         env.clock.sleep(RESUME_DELAY).await;
         let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };

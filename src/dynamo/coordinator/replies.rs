@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::dynamo::replica::{LocalRead, ReplicaError, WriteBlockReason};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
-use crate::platform::metrics::{Breach, Metrics};
+use crate::platform::metrics::Metrics;
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 use crate::protocol::causality::{decode_object, digest_of_record};
@@ -142,13 +142,8 @@ pub(crate) fn can_retry_elsewhere(code: ErrorCode) -> bool {
 
 /// Keeps a request from succeeding with fewer replies than it needs, whatever the tally has decided.
 pub(super) fn check_quorum(metrics: &Metrics, invariant: &'static str, counted: Counted) -> Result<(), Error> {
-    Ok(metrics.invariants.check(invariant, counted.answered >= counted.needed)?)
-}
-
-impl From<Breach> for Error {
-    fn from(breach: Breach) -> Self {
-        Self::new(ErrorCode::Internal, Outcome::Unknown, breach.to_string())
-    }
+    let checked = metrics.invariants.check(invariant, counted.answered >= counted.needed);
+    checked.map_err(|breach| Error::new(ErrorCode::Internal, Outcome::Unknown, breach.to_string()))
 }
 
 #[cfg(test)]

@@ -134,14 +134,14 @@ pub(super) enum Op {
     ClientWrite {
         write: Box<LocalWrite>,
         claim: Claim,
-        early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
-        done: oneshot::Sender<Merged>,
+        on_version: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
+        on_commit: oneshot::Sender<Merged>,
     },
     AddToRegister {
         request: Box<LocalWrite>,
         phase: Phase,
-        early: oneshot::Sender<Added>,
-        done: oneshot::Sender<Merged>,
+        on_version: oneshot::Sender<Added>,
+        on_commit: oneshot::Sender<Merged>,
     },
     Vote {
         request: Box<MergeRequest>,
@@ -247,6 +247,7 @@ impl Prepared {
     }
 }
 
+/// The state of one storage thread. It dereferences to [`Shared`], which has `storage`, `health` and the like.
 pub(super) struct Shard {
     shared: Shared,
     pub(super) env: Env,
@@ -369,21 +370,21 @@ impl Shard {
                 let _ = outcome.send(self.merge_many(&mut draft.loaded, &requests));
                 draft.await_commit(answer.into(), true, false);
             }
-            Op::ClientWrite { write, claim, early, done } => {
+            Op::ClientWrite { write, claim, on_version, on_commit } => {
                 match self.apply_client_write(&mut draft.loaded, &mut draft.hints, &write, &claim) {
-                    Ok(coordinated) => {
-                        draft.versioned.push((early, Ok(coordinated)));
-                        draft.await_commit(done.into(), true, write.flush);
+                    Ok(versioned) => {
+                        draft.versioned.push((on_version, Ok(versioned)));
+                        draft.await_commit(on_commit.into(), true, write.flush);
                     }
-                    Err(error) => drop(early.send(Err(error))),
+                    Err(error) => drop(on_version.send(Err(error))),
                 }
             }
-            Op::AddToRegister { request, phase, early, done } => {
+            Op::AddToRegister { request, phase, on_version, on_commit } => {
                 let result = self.add_to_register(&mut draft.loaded, &request, phase);
                 if matches!(result, Ok(Some(_))) {
-                    draft.await_commit(done.into(), true, request.flush);
+                    draft.await_commit(on_commit.into(), true, request.flush);
                 }
-                draft.added.push((early, result));
+                draft.added.push((on_version, result));
             }
             Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut draft.loaded, &request, dot) {
                 Ok(result) => {

@@ -251,7 +251,7 @@ impl CacheRequests {
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         let guard = self.node.cache.guard_write(&write.id, through, write.options.w, write.options.timeout);
-        let result = self.store.plan_and_write(write, first_attempt, rules).await;
+        let result = self.store.write_and_sign(write, first_attempt, rules).await;
         match &result {
             Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),

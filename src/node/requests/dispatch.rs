@@ -219,7 +219,7 @@ impl Requests {
             if self.node.cache.involves(&request.id.bucket) {
                 Box::pin(self.caches.write(request, first_attempt, rules)).await
             } else {
-                self.store.plan_and_write(request, first_attempt, rules).await
+                self.store.write_and_sign(request, first_attempt, rules).await
             }
         };
         result.map_err(|error| if is_first { error.for_delayed_write() } else { error })

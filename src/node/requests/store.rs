@@ -67,7 +67,7 @@ impl StoreRequests {
     }
 
     /// Turns a put or delete into a [`QuorumWrite`], has the coordinator write it, and signs the new context.
-    pub(super) async fn plan_and_write(
+    pub(super) async fn write_and_sign(
         &self,
         request: WriteRequest,
         first_attempt: Option<FirstAttempt>,

@@ -92,7 +92,8 @@ impl Coordinator {
         withdrawal::wait_for_retry(self, error, deadline).await
     }
 
-    /// Coordinates a write here if this node is a fit owner, and otherwise forwards it.
+    /// Coordinates a write here if this node is a fit owner, and otherwise forwards it. `guard` holds the write's admission
+    /// and its place among the operations in flight, until replication ends.
     async fn route_write(
         &self,
         id: &ObjectId,

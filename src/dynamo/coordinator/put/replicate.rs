@@ -38,7 +38,7 @@ struct Timers {
 
 /// The progress of replicating a write that has its version.
 struct Replication {
-    coordinated: VersionedWrite,
+    versioned: VersionedWrite,
     core: PutCore,
     pending: Pending<Event>,
     /// The owners for which the coordinator has started to store a hint.
@@ -51,8 +51,8 @@ impl WriteTask {
     /// Runs the write to completion, responding to the client as soon as it is decided.
     pub(super) async fn replicate(&mut self, mut local_write: PendingWrite) {
         let mut alarm = Alarm::default();
-        let Some(coordinated) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
-        let Some(mut replication) = self.send_to_owners(coordinated) else { return };
+        let Some(versioned) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
+        let Some(mut replication) = self.send_to_owners(versioned) else { return };
 
         replication.pending.push(self.local_commit(local_write, &replication.core));
         if self.write.sloppy {
@@ -72,7 +72,7 @@ impl WriteTask {
         self.coordinator.inner.metrics.quorum.missed_owners.inc_by(missed as u64);
         self.fail_if_unanswered();
         if missed > 0 {
-            Box::pin(self.hint_missed_owners(&replication.core, &replication.coordinated, &replication.hints_finished))
+            Box::pin(self.hint_missed_owners(&replication.core, &replication.versioned, &replication.hints_finished))
                 .await;
         }
     }
@@ -102,12 +102,12 @@ impl WriteTask {
         };
 
         match minted {
-            Ok(coordinated) => Some(coordinated),
+            Ok(versioned) => Some(versioned),
             Err(failure) => {
                 self.respond(Err(match failure {
                     WriteFailure::Replica(error) => self.coordinator.client_error(&error),
                     WriteFailure::Rejected(rejection) => rejection.into(),
-                    WriteFailure::Breach(breach) => breach.into(),
+                    WriteFailure::Breach(breach) => Error::refused(ErrorCode::Internal, breach.to_string()),
                 }));
                 None
             }
@@ -115,7 +115,7 @@ impl WriteTask {
     }
 
     /// Starts counting acks and sends the write to the other owners.
-    fn send_to_owners(&mut self, coordinated: VersionedWrite) -> Option<Replication> {
+    fn send_to_owners(&mut self, versioned: VersionedWrite) -> Option<Replication> {
         let requirement = self.coordinator.write_requirement(&self.located, self.write.w).ok()?;
         let (recorder, explain_from) = self.coordinator.recorder(self.write.explain, self.write.began);
         self.explain_from = explain_from;
@@ -136,10 +136,10 @@ impl WriteTask {
 
         let mut pending = Pending::with_capacity(self.located.route.stores.len());
         let now = env.clock.now();
-        let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.write.deadline(), now));
+        let relays = self.coordinator.plan_relays(&self.located, &versioned, time_left(self.write.deadline(), now));
         for (sent, action) in core.start(now).into_iter().enumerate() {
             let PutAction::Send { to, .. } = action else { continue };
-            let sending = self.send(to, &relays, &core, &coordinated);
+            let sending = self.send(to, &relays, &core, &versioned);
             if sent < immediate {
                 pending.push(sending);
             } else {
@@ -151,7 +151,7 @@ impl WriteTask {
             }
         }
 
-        Some(Replication { coordinated, core, pending, hints_started: Vec::new(), hints_finished: Vec::new() })
+        Some(Replication { versioned, core, pending, hints_started: Vec::new(), hints_finished: Vec::new() })
     }
 
     /// Returns a future that reports the local commit as an owner's or a fallback's ack.
@@ -178,7 +178,7 @@ impl WriteTask {
             .collect();
 
         for action in replication.core.assign_fallbacks(self.coordinator.now(), &down) {
-            self.send_hint(action, &replication.core, &mut replication.pending, &replication.coordinated);
+            self.send_hint(action, &replication.core, &mut replication.pending, &replication.versioned);
         }
     }
 
@@ -192,7 +192,7 @@ impl WriteTask {
 
     /// Waits for the next event or timer and returns the resulting actions, or `None` if there is nothing left to wait for.
     async fn next_actions(&mut self, replication: &mut Replication, timers: &mut Timers) -> Option<Vec<PutAction>> {
-        let Replication { coordinated, core, pending, hints_finished, .. } = replication;
+        let Replication { versioned, core, pending, hints_finished, .. } = replication;
         let clock = &self.coordinator.inner.env.clock;
         let me = self.coordinator.inner.me;
         let actions = tokio::select! {
@@ -203,7 +203,7 @@ impl WriteTask {
                     hints_finished.extend(targets);
                     Vec::new()
                 }
-                event => self.handle_event(event, core, pending, coordinated),
+                event => self.handle_event(event, core, pending, versioned),
             },
             () = async { if let Some(timer) = &mut timers.fallback { timer.await } }, if timers.fallback.is_some() => {
                 timers.fallback = None;
@@ -224,15 +224,15 @@ impl WriteTask {
     }
 
     fn perform(&mut self, actions: Vec<PutAction>, replication: &mut Replication, timers: &mut Timers) {
-        let Replication { coordinated, core, pending, .. } = replication;
+        let Replication { versioned, core, pending, .. } = replication;
         for action in actions {
             match action {
-                PutAction::Send { to, .. } => pending.push(self.send(to, &[], core, coordinated)),
-                PutAction::Hint { .. } => self.send_hint(action, core, pending, coordinated),
+                PutAction::Send { to, .. } => pending.push(self.send(to, &[], core, versioned)),
+                PutAction::Hint { .. } => self.send_hint(action, core, pending, versioned),
                 PutAction::Answer(_) | PutAction::Fail { .. } => {
                     let wait = timers.late.insert(LateAckWait::begin(&self.coordinator));
                     timers.deadline = self.coordinator.now() + wait.timeout;
-                    self.finish(action, core, coordinated);
+                    self.finish(action, core, versioned);
                 }
             }
         }
@@ -253,7 +253,7 @@ impl WriteTask {
 
         replication.hints_started.extend(&failed);
         let place = self.located.place.clone();
-        let digest = replication.coordinated.digest;
+        let digest = replication.versioned.digest;
         let hint = self.coordinator.clone().store_hints(place, digest, failed.clone());
         replication.pending.push(Box::pin(async move {
             hint.await;
@@ -274,17 +274,17 @@ impl WriteTask {
     }
 
     /// Stores hints for the owners that never acknowledged and are not in `hinted`.
-    async fn hint_missed_owners(&self, core: &PutCore, coordinated: &VersionedWrite, hinted: &[StoreId]) {
+    async fn hint_missed_owners(&self, core: &PutCore, versioned: &VersionedWrite, hinted: &[StoreId]) {
         let me = self.coordinator.inner.me;
         let missed: Vec<StoreId> = core.missed().filter(|owner| *owner != me && !hinted.contains(owner)).collect();
 
         if self.write.fallback_for.is_none() {
-            return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
+            return self.coordinator.clone().store_hints(self.located.place.clone(), versioned.digest, missed).await;
         }
 
         for owner in missed.into_iter().filter(|owner| !core.is_hinted(*owner)) {
-            let record = coordinated.record.clone();
-            let epoch = coordinated.epoch;
+            let record = versioned.record.clone();
+            let epoch = versioned.epoch;
             if let Err(error) = self.coordinator.store_local_hint(&self.located, owner, record, epoch, false).await {
                 debug!(%owner, fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
             }
@@ -297,12 +297,12 @@ impl WriteTask {
         event: Event,
         core: &mut PutCore,
         pending: &mut Pending<Event>,
-        coordinated: &VersionedWrite,
+        versioned: &VersionedWrite,
     ) -> Vec<PutAction> {
         let now = self.coordinator.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
-                if self.may_need_second_round(coordinated, has_unseen) {
+                if self.may_need_second_round(versioned, has_unseen) {
                     self.differing.push(from);
                 }
 
@@ -322,7 +322,7 @@ impl WriteTask {
                 for owner in self.coordinator.inner.peers.up().returned_after(self.write.began) {
                     if !self.resent.contains(&owner) && core.retry(now, owner) {
                         self.resent.push(owner);
-                        pending.push(self.send(owner, &[], core, coordinated));
+                        pending.push(self.send(owner, &[], core, versioned));
                     }
                 }
                 core.on_failed(now, from, why).into_iter().collect()
@@ -352,7 +352,7 @@ impl WriteTask {
             }
             Event::Hinted(_) => Vec::new(),
             Event::RetryDue { from } => {
-                pending.push(self.send(from, &[], core, coordinated));
+                pending.push(self.send(from, &[], core, versioned));
                 Vec::new()
             }
             Event::LayoutMismatch { from } if core.is_decided() || self.has_generation_ended() => {
@@ -377,9 +377,9 @@ impl WriteTask {
     }
 
     /// Returns whether an ack shows a sibling that a blind delete, an overwrite or an update had not seen.
-    fn may_need_second_round(&self, coordinated: &VersionedWrite, has_unseen: bool) -> bool {
+    fn may_need_second_round(&self, versioned: &VersionedWrite, has_unseen: bool) -> bool {
         // A replay carries the whole current copy, so no ack reports the siblings in it.
-        let VersionedWrite { object, replayed, .. } = coordinated;
+        let VersionedWrite { object, replayed, .. } = versioned;
         let hides_unseen = *replayed && object.siblings().len() > 1 && !object.is_mergeable();
         (has_unseen || hides_unseen) && (self.write.is_blind_delete() || self.located.kind().data_type().is_some())
     }

@@ -38,11 +38,11 @@ impl WriteTask {
         to: StoreId,
         relays: &[RelayStep],
         core: &PutCore,
-        coordinated: &VersionedWrite,
+        versioned: &VersionedWrite,
     ) -> BoxFuture<'static, Event> {
         let flush = self.must_flush(to, core);
         if to == self.coordinator.inner.me {
-            return self.write_to_local_replica(coordinated, flush);
+            return self.write_to_local_replica(versioned, flush);
         }
 
         let call = OwnerCall {
@@ -52,8 +52,8 @@ impl WriteTask {
             flush,
             budget: self.call_budget(),
         };
-        let VersionedWrite { epoch, dot, .. } = *coordinated;
-        let record = coordinated.record.clone();
+        let VersionedWrite { epoch, dot, .. } = *versioned;
+        let record = versioned.record.clone();
 
         if let Some(step) = relays.iter().find(|step| step.owner == to) {
             let relayed = self.coordinator.send_relayed(&self.located, step, call.message(record, epoch), call.budget);
@@ -70,9 +70,9 @@ impl WriteTask {
     }
 
     /// Applies the write to the local replica again after a layout change, as for any other owner.
-    fn write_to_local_replica(&self, coordinated: &VersionedWrite, flush: bool) -> BoxFuture<'static, Event> {
-        let VersionedWrite { dot, epoch, .. } = *coordinated;
-        let minted = coordinated.record.clone();
+    fn write_to_local_replica(&self, versioned: &VersionedWrite, flush: bool) -> BoxFuture<'static, Event> {
+        let VersionedWrite { dot, epoch, .. } = *versioned;
+        let minted = versioned.record.clone();
         let coordinator = self.coordinator.clone();
         let located = Arc::clone(&self.located);
         let validation = self.coordinator.validate_local_write(&self.located);
@@ -115,11 +115,11 @@ impl WriteTask {
         action: PutAction,
         core: &PutCore,
         pending: &mut Pending<Event>,
-        coordinated: &VersionedWrite,
+        versioned: &VersionedWrite,
     ) {
         let PutAction::Hint { to, owner, layouts } = action else { return };
-        let VersionedWrite { epoch, dot, .. } = *coordinated;
-        let record = coordinated.record.clone();
+        let VersionedWrite { epoch, dot, .. } = *versioned;
+        let record = versioned.record.clone();
         let flush = self.must_flush(to, core);
         let coordinator = self.coordinator.clone();
         let located = Arc::clone(&self.located);

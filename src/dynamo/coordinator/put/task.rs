@@ -80,18 +80,15 @@ pub(super) struct WriteTask {
 
 impl WriteTask {
     /// Responds to the client with the quorum's decision.
-    pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, coordinated: &VersionedWrite) {
+    pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, versioned: &VersionedWrite) {
         // From now on, a duplicate request finds its ID in the object.
         self.idempotency_claim = None;
 
         let explain = self.located.explain(core.recorder(), self.explain_from, || self.coordinator.now());
         let result = match action {
-            PutAction::Answer(counted) => {
-                check_quorum(&self.coordinator.inner.metrics, "I-ACK", counted).map(|()| Acknowledged {
-                    wrote: self.success(coordinated, counted, explain),
-                    unseen: Unseen::of(self, coordinated),
-                })
-            }
+            PutAction::Answer(counted) => check_quorum(&self.coordinator.inner.metrics, "I-ACK", counted).map(|()| {
+                Acknowledged { wrote: self.success(versioned, counted, explain), unseen: Unseen::of(self, versioned) }
+            }),
             PutAction::Fail { why, counted } => {
                 Err(Error { explain: explain.map(Box::new), ..self.failure(why, counted, core) })
             }
@@ -100,8 +97,8 @@ impl WriteTask {
         self.respond(result);
     }
 
-    fn success(&self, coordinated: &VersionedWrite, counted: Counted, explain: Option<Explain>) -> CoordinatedWrite {
-        let VersionedWrite { ref object, digest, dot, replayed, .. } = *coordinated;
+    fn success(&self, versioned: &VersionedWrite, counted: Counted, explain: Option<Explain>) -> CoordinatedWrite {
+        let VersionedWrite { ref object, digest, dot, replayed, .. } = *versioned;
         let siblings = if object.is_mergeable() { 1 } else { object.siblings().len() };
 
         let metrics = &self.coordinator.inner.metrics.quorum;

@@ -133,13 +133,13 @@ impl Shard {
         self.charge_space(minted.record.len());
     }
 
-    /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's
-    /// ownership ID if this node is a fallback.
+    /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. Only a fallback has a
+    /// `hint_ownership_id`.
     pub(in crate::dynamo::replica) fn assign_version(
         &mut self,
         local: &Object,
         write: &LocalWrite,
-        on_hint: Option<u64>,
+        hint_ownership_id: Option<u64>,
         above: Stamp,
     ) -> Result<VersionedWrite, WriteFailure> {
         let LocalWrite { place, change, rules, .. } = write;
@@ -147,7 +147,7 @@ impl Shard {
 
         let first_attempt = write.first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
         let below_attempts = match first_attempt {
-            Some(first) if on_hint.is_none() => self.leads.below_attempts(&place.stored, local, first),
+            Some(first) if hint_ownership_id.is_none() => self.leads.below_attempts(&place.stored, local, first),
             _ => Stamp::default(),
         };
         if let Some(dot) = self.find_earlier_attempt(local, write, first_attempt, below_attempts)? {
@@ -164,10 +164,10 @@ impl Shard {
         // Check for write blocks before advancing the clock: an issued dot must be committed.
         let minter = self.identity.dot_source(place.partition).map_err(ReplicaError::Barred)?;
         let (wall, mut reading) = self.advance_clock(&minter, local, write)?;
-        if on_hint.is_none() && reading.wall() > wall && must_avoid_lead(local, write) {
+        if hint_ownership_id.is_none() && reading.wall() > wall && must_avoid_lead(local, write) {
             reading = Stamp::at(wall);
         }
-        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
+        let actor = hint_ownership_id.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
 
         if let Some(command) = Command::of(&change.payload) {
             let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
@@ -177,7 +177,7 @@ impl Shard {
             return self.apply_update(local, write, &command, writer);
         }
 
-        let minted = self.add_sibling(local, write, actor, wall, reading, minter.floor.max(above));
+        let minted = self.apply_change(local, write, actor, wall, reading, minter.floor.max(above));
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime.into());
         }
@@ -275,7 +275,7 @@ impl Shard {
     }
 
     /// Applies a put, delete or touch to `local`, under a new dot with a timestamp above `floor`.
-    fn add_sibling(
+    fn apply_change(
         &self,
         local: &Object,
         write: &LocalWrite,

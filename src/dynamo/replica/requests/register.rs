@@ -45,9 +45,12 @@ impl Replica {
         self.inject_overload()?;
         let span = self.commit_span(request.flush);
 
-        let (early, added) = oneshot::channel();
-        let (done, committed) = oneshot::channel();
-        self.send(request.place.partition, Op::AddToRegister { request: Box::new(request), phase, early, done })?;
+        let (on_version, added) = oneshot::channel();
+        let (on_commit, committed) = oneshot::channel();
+        self.send(
+            request.place.partition,
+            Op::AddToRegister { request: Box::new(request), phase, on_version, on_commit },
+        )?;
 
         let added = added.await.unwrap_or(Err(ReplicaError::Stopping))?;
         let committed = async move {
