@@ -251,6 +251,10 @@ impl Error {
         Self::refused(ErrorCode::NotServing, detail)
     }
 
+    pub(crate) fn not_in_cluster() -> Self {
+        Self::not_serving("this node is not in a cluster yet")
+    }
+
     pub(crate) fn overloaded(detail: impl Into<String>) -> Self {
         Self::refused(ErrorCode::Overloaded, detail)
     }

@@ -158,7 +158,7 @@ impl NodeState {
     }
 
     pub(super) fn newest_layout(&self) -> Result<Layout, Error> {
-        self.layout_manager.newest().ok_or_else(not_in_cluster_error)
+        self.layout_manager.newest().ok_or_else(Error::not_in_cluster)
     }
 
     /// Waits while an injected pause is active.
@@ -227,8 +227,4 @@ impl NodeState {
         };
         self.peers.set_flags(flags);
     }
-}
-
-pub(super) fn not_in_cluster_error() -> Error {
-    Error::not_serving("this node is not in a cluster yet")
 }

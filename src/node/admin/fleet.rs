@@ -7,7 +7,7 @@ use super::health::Warnings;
 use crate::dynamo::cluster::{Fleet, LayoutSnapshot, StoresClosed};
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Error, ErrorCode};
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::protocol::ring::fleet::rules::can_spare;
 use crate::protocol::ring::{Layout, Member};
 
@@ -125,7 +125,7 @@ fn describe_closed(layout: &Layout) -> String {
 /// Fails if requests fail because of missing members, which accepting a loss would not change.
 pub(super) async fn check_loss_is_acceptable(node: &NodeState, fleet: &Fleet) -> Result<(), Error> {
     fleet.survey().await;
-    let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+    let snapshot = node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
 
     let mut report = fleet.own_report();
     report.missing.retain(|store, _| snapshot.newest().member_by_store(*store).is_some());

@@ -9,7 +9,7 @@ use crate::dynamo::cluster::LayoutSnapshot;
 use crate::features::cache::DEFAULT_TTL;
 use crate::kv::Error;
 use crate::kv::admin::{BucketList, BucketRules, BucketValues, BucketView, Buckets, GossipedSettings, HealthWarning};
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::live::PendingStep;
@@ -94,7 +94,7 @@ impl Catalog {
     }
 
     pub(super) fn bucket_view(&self, bucket: &Bucket) -> Result<BucketView, Error> {
-        let snapshot = self.node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+        let snapshot = self.node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
         let chained = snapshot.newest().settings(bucket);
         let values = self.node.buckets.values(bucket, chained.gossip_id());
         let defaults =

@@ -21,7 +21,7 @@ use crate::dynamo::cluster::{
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketRules, BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{BucketError, set_with_kind};
@@ -75,7 +75,7 @@ impl BucketChanges {
         let clock = &self.node.env.clock;
         let mut turn = None;
         loop {
-            let snapshot = layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+            let snapshot = layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
             let Some(next) = make(snapshot.newest())? else { return Ok(None) };
             if !overtake_at.has_passed() && self.is_change_progressing() {
                 clock.sleep(POLL_INTERVAL).await;

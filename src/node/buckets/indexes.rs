@@ -14,7 +14,7 @@ use crate::dynamo::replica::{IndexPhase, LocalIndexes};
 use crate::kv::index::unknown_index_error;
 use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexSpec, IndexStatus};
 use crate::node::Node;
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
@@ -127,7 +127,7 @@ pub(crate) async fn find_missed_index(
 ) -> Result<(), Error> {
     check_name(name)?;
     let reports = survey(node, bucket, timeout).await?;
-    let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+    let snapshot = node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
 
     if snapshot.newest().index(bucket, name).is_some() {
         return Ok(());

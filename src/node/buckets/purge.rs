@@ -13,7 +13,7 @@ use crate::dynamo::cluster::EarlierTwin;
 use crate::dynamo::replica::ISOLATED_AFTER;
 use crate::kv::admin::{BucketView, Precondition, PurgeOptions};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::platform::env::Bug;
 use crate::protocol::ring::buckets::{delete, purge};
 use crate::protocol::ring::{BucketKind, Layout};
@@ -74,7 +74,7 @@ pub(super) async fn run(
 
 /// Fails if the members that do not answer could acknowledge a quorum write on their own.
 async fn check_no_quorum_is_missing(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<(), Error> {
-    let snapshot = node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+    let snapshot = node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
     let is_quorum = |missing: &BTreeSet<StoreId>| snapshot.chain.region_with_quorum_of(missing, bucket).is_some();
     let missing = node.buckets.read_while(&is_quorum, timeout).await.map_err(|error| settings_error(&error))?;
     let Some(region) = snapshot.chain.region_with_quorum_of(&missing, bucket) else { return Ok(()) };

@@ -3,14 +3,13 @@
 use super::inspector::Inspector;
 use crate::kv::Error;
 use crate::kv::admin::{OlderRing, OwnerView, Owners, PartitionView, RingView};
-use crate::node::state::not_in_cluster_error;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::ObjectId;
 
 impl Inspector {
     /// Returns the owners and fallbacks of an object.
     pub(crate) fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        let snapshot = self.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+        let snapshot = self.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
         let layout = snapshot.newest();
         let settings = layout.settings(&id.bucket);
         let token = layout.group_token(&id.bucket, &id.key);

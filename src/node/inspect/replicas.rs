@@ -9,7 +9,6 @@ use crate::dynamo::replica::Place;
 use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;
 use crate::kv::{Error, SiblingView, views};
-use crate::node::state::not_in_cluster_error;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
 use crate::protocol::causality::decode_object;
@@ -22,7 +21,7 @@ const MAX_VALUE_BYTES: usize = 1024;
 impl Inspector {
     /// Reads each owner's copy, waiting at most `timeout`.
     pub(crate) async fn replicas(&self, id: ObjectId, timeout: Duration) -> Result<ReplicasView, Error> {
-        let layout = self.layout_manager.newest().ok_or_else(not_in_cluster_error)?;
+        let layout = self.layout_manager.newest().ok_or_else(Error::not_in_cluster)?;
         if self.cache.bucket(&id.bucket).is_some() {
             let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
             return Err(Error::bad_parameter(detail));

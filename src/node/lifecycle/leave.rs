@@ -14,7 +14,7 @@ use super::stop_error::HandOverError;
 use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
-use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::node::state::NodeState;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
@@ -190,7 +190,7 @@ impl<'a> Departure<'a> {
             return if join_state == JoinState::Starting || is_withdrawing {
                 Progress::Waiting
             } else {
-                Progress::Pointless(not_in_cluster_error())
+                Progress::Pointless(Error::not_in_cluster())
             };
         };
 
