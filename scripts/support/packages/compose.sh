@@ -101,6 +101,7 @@ survive_container_faults() {
   docker compose -f config/compose.yaml down
   docker compose -f config/compose.yaml up --build
   wait_for_writes "${SERVICES[@]}"
+  podman exec quorate_alpha_1 test -s /var/lib/quorate-membership/membership
   stop_writers
   for name in "${SERVICES[@]}"; do verify_writes "$name"; done
 }

@@ -118,6 +118,25 @@ reboot_machine() {
   wait_until_all_safe
 }
 
+# The first seed starts empty while it reaches no member. Its membership file must keep it from creating a cluster.
+lose_first_disk() {
+  # The last line may be incomplete.
+  head -n -1 beta.writes >rebuilt.writes
+  run_on alpha <<END
+systemctl stop quorate
+find /var/lib/quorate -mindepth 1 -delete
+ip route add unreachable 192.0.2.${HOST_NUMBERS[beta]}
+ip route add unreachable 192.0.2.${HOST_NUMBERS[gamma]}
+systemctl start --no-block quorate
+END
+  wait_until prints /var/lib/quorate-membership/membership request http://alpha:7401/readyz
+  ssh alpha ip route flush type unreachable
+  wait_until_all_safe
+  # A quorum read would succeed even if the new replica were empty.
+  sed -i 's|//beta|//alpha|; s|$|\&r=1|' rebuilt.writes
+  verify_writes rebuilt
+}
+
 remove_package() {
   # The removal must also stop a backup that is still running.
   run_on alpha <<'END'
@@ -131,6 +150,7 @@ if pgrep -a -u quorate || find /etc/systemd/system -type l -name 'quorate*' | gr
 test -s /etc/quorate/quorate.toml
 apt-get purge -y -qq quorate
 test ! -e /etc/quorate/quorate.toml
+test ! -e /var/lib/quorate-membership/membership
 find /var/lib/quorate -name CURRENT | grep .
 END
 }
@@ -148,6 +168,9 @@ test_debian() {
   step "killing the node on beta, which systemd must restart"
   ssh beta systemctl kill --signal KILL quorate
   wait_for_writes beta
+  wait_until_all_safe
+  step "losing the first seed's disk"
+  without_failures beta lose_first_disk
   verify_machines
   step "restoring the follower's archive"
   # shellcheck disable=SC2046
