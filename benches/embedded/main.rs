@@ -2,7 +2,6 @@
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
 mod launch;
-mod lists;
 mod load;
 #[path = "../servers/process.rs"]
 #[allow(dead_code, reason = "only the benchmarks of servers measure processes")]
@@ -31,7 +30,6 @@ struct Arguments {
 
 #[derive(Clone, ValueEnum)]
 enum Benchmark {
-    Lists,
     Repair,
     Tier,
 }
@@ -40,7 +38,6 @@ fn run(arguments: Arguments) -> Result<()> {
     let threads = process::async_threads(1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     match arguments.benchmark {
-        Benchmark::Lists => runtime.block_on(lists::run(arguments.quick)),
         Benchmark::Repair => runtime.block_on(repair::run(arguments.quick)),
         Benchmark::Tier => runtime.block_on(tier::run(arguments.quick)),
     }

@@ -1,121 +1,67 @@
-//! Measures client throughput before a fourth node joins, during its transfers, during the former owners' cleanup and
-//! after it.
+//! Compares the time of a join beside ten reads every four seconds with that of a join without clients.
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
+use crate::client::{Client, Protocol};
 use crate::cluster::Cluster;
-use crate::load::Load;
-use crate::measurement::Measurement;
 use crate::options::Options;
 use crate::report::{Report, number, table};
-use crate::{Result, launch};
+use crate::{Result, launch, load};
 
-const VALUE_SIZE: usize = 100;
-const ROUND_TIME: Duration = Duration::from_secs(1);
-const JOIN_DEADLINE: Duration = Duration::from_secs(600);
-const CLEANUP_DEADLINE: Duration = Duration::from_secs(120);
-/// Time without deletions after which the cleanup has ended, and the compaction that follows it has begun.
+const VALUE_SIZE: usize = 1024;
+const READS: u64 = 10;
+const READ_INTERVAL: Duration = Duration::from_secs(4);
+/// Time after which the cluster no longer counts as busy with loading the keys.
 const QUIET_TIME: Duration = Duration::from_secs(7);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const JOIN_DEADLINE: Duration = Duration::from_secs(600);
 
-/// The totals of one phase.
-#[derive(Default)]
-struct Phase {
-    puts: Measurement,
-    gets: Measurement,
-}
-
-impl Phase {
-    async fn measure(cluster: &mut Cluster, rounds: usize) -> Result<Self> {
-        let mut phase = Self::default();
-        for _ in 0..rounds {
-            phase.add_round(cluster).await?;
-        }
-        Ok(phase)
-    }
-
-    async fn add_round(&mut self, cluster: &mut Cluster) -> Result<()> {
-        self.puts.add_round(cluster.apply(Load::insert_for(ROUND_TIME)).await?);
-        self.gets.add_round(cluster.apply(Load::read(ROUND_TIME)).await?);
-        Ok(())
+/// Sends `reads` concurrent reads at each interval. Returns only if one fails.
+async fn trickle(port: u16, reads: u64) -> Result<()> {
+    let read = async |index| Client::connect(Protocol::Quorate, port).await?.get(&load::key(index), VALUE_SIZE).await;
+    loop {
+        try_join_all((0..reads).map(read)).await?;
+        sleep(READ_INTERVAL).await;
     }
 }
 
-/// Returns the number of objects that the first three nodes have cleaned up.
-async fn deleted_objects(cluster: &Cluster) -> Result<f64> {
-    cluster.metric(0..3, "forgotten_objects_total").await
-}
-
-/// Measures up to `max_rounds` rounds, and stops after one in which nothing was deleted. Omits that one, unless it is
-/// the first.
-async fn measure_cleanup(cluster: &mut Cluster, max_rounds: usize) -> Result<Phase> {
-    let mut phase = Phase::measure(cluster, 1).await?;
-    for _ in 1..max_rounds {
-        let deleted = deleted_objects(cluster).await?;
-        let round = Phase::measure(cluster, 1).await?;
-        if deleted_objects(cluster).await? <= deleted {
-            break;
-        }
-        phase.puts.add_round(round.puts);
-        phase.gets.add_round(round.gets);
-    }
-    Ok(phase)
-}
-
-/// Lets the cleanup and its compaction finish without load, and so at full speed.
-async fn finish_cleanup(cluster: &mut Cluster) -> Result<()> {
-    let (started, mut last_deletion, mut deleted) = (Instant::now(), Instant::now(), 0.0);
-    while last_deletion.elapsed() < QUIET_TIME {
-        if started.elapsed() > CLEANUP_DEADLINE {
-            return Err(format!("the cleanup did not finish within {CLEANUP_DEADLINE:?}").into());
-        }
-        sleep(ROUND_TIME / 4).await;
-        let total = deleted_objects(cluster).await?;
-        if total > deleted {
-            (last_deletion, deleted) = (Instant::now(), total);
-        }
-    }
-    cluster.measure(Load::read(ROUND_TIME / 4)).await.map(drop)
-}
-
-pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
-    let (keys, rounds) = if options.quick { (1_000, 1) } else { (100_000, 4) };
-    let mut plan = launch::quorate_with_joiners(options.quorate(), 3, 1, &options.settings, options.first_port)?;
-    let joiner = plan.nodes.remove(3);
-    let mut cluster = Cluster::start(plan, VALUE_SIZE, keys).await?;
-    let before = Phase::measure(&mut cluster, rounds).await?;
-
-    cluster.nodes.add(&joiner)?;
-    let (started, mut during) = (Instant::now(), Phase::default());
+async fn wait_until_joined(cluster: &Cluster) -> Result<()> {
+    let started = Instant::now();
     while cluster.metric(0..1, "members").await? < 4.0 || cluster.metric(0..1, "layouts_live").await? > 1.0 {
         if started.elapsed() > JOIN_DEADLINE {
             return Err(format!("the node did not join within {JOIN_DEADLINE:?}").into());
         }
-        during.add_round(&mut cluster).await?;
+        sleep(POLL_INTERVAL).await;
     }
-    let seconds = started.elapsed().as_secs_f64();
+    Ok(())
+}
 
-    let (started, deleted_before) = (Instant::now(), deleted_objects(&cluster).await?);
-    let cleanup = measure_cleanup(&mut cluster, 2 * rounds).await?;
-    let deleted = deleted_objects(&cluster).await? - deleted_before;
-    let cleanup_rate = number(deleted / started.elapsed().as_secs_f64());
-    finish_cleanup(&mut cluster).await?;
-    let after = Phase::measure(&mut cluster, 2 * rounds).await?;
+/// Returns the seconds that a fourth node takes to join a new cluster.
+async fn join_time(options: &Options, keys: u64, reads: u64) -> Result<f64> {
+    let mut plan = launch::quorate_with_joiners(options.quorate(), 3, 1, &options.settings, options.first_port)?;
+    let joiner = plan.nodes.remove(3);
+    let mut cluster = Cluster::start(plan, VALUE_SIZE, keys).await?;
+    let port = cluster.entry_port().await?;
+    sleep(QUIET_TIME).await;
 
-    let all = [&before, &during, &cleanup, &after];
-    let phases = [("PUT", all.map(|phase| &phase.puts)), ("GET", all.map(|phase| &phase.gets))];
-    let rows = phases.map(|(method, [before, during, cleanup, after])| {
-        let shares = [(during, before), (after, before), (cleanup, after)]
-            .map(|(phase, base)| format!("{:.2}", phase.per_second() / base.per_second()));
-        format!("{method} | {} | {}", shares.join(" | "), during.errors + cleanup.errors + after.errors)
-    });
-    let objects = number((keys + before.puts.writes) as f64);
-    let blocks = [
-        table("Throughput | Transfers ÷ before | After ÷ before | Cleanup ÷ after | Errors, retried", rows),
-        format!("With {objects} objects of {VALUE_SIZE} B, the join takes {seconds:.0} s."),
-        format!("Under this load, the cleanup deletes {cleanup_rate} objects a second."),
-    ];
-    report.print(&blocks);
+    let started = Instant::now();
+    cluster.nodes.add(&joiner)?;
+    tokio::select! {
+        failed = trickle(port, reads) => failed?,
+        joined = wait_until_joined(&cluster) => joined?,
+    }
+    Ok(started.elapsed().as_secs_f64())
+}
+
+pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
+    let keys = options.keys.unwrap_or(if options.quick { 1_000 } else { 500_000 });
+    let idle = join_time(options, keys, 0).await?;
+    let beside_trickle = join_time(options, keys, READS).await?;
+
+    let row = format!("{} | {idle:.1} | {beside_trickle:.1} | {:.2}", number(keys as f64), beside_trickle / idle);
+    report.print(&[table("Values of 1 KiB | Idle join, s | Beside the trickle, s | Ratio", [row])]);
     Ok(())
 }

@@ -20,10 +20,8 @@ mod counters;
 mod faults;
 mod generated;
 mod growth;
-mod hints;
 mod indexes;
 mod join;
-mod join_trickle;
 mod launch;
 mod linearizable;
 mod load;
@@ -88,16 +86,8 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
-    /// Measure client throughput while a fourth node joins
-    Join {
-        /// Instead, compare the time of a join beside a few reads with that of an idle one
-        #[arg(long)]
-        trickle: bool,
-        #[command(flatten)]
-        options: Options,
-    },
-    /// Measure the replay of hints under client load
-    Hints(Options),
+    /// Compare the time of a join beside a few reads with that of an idle one
+    Join(Options),
     /// Measure p99 and errors while one node has a slow disk or stutters, beside etcd
     Sick {
         /// Run only these systems
@@ -180,8 +170,7 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         | Benchmark::Growth { options, .. }
         | Benchmark::Batches { options, .. }
         | Benchmark::Tail { options, .. }
-        | Benchmark::Join { options, .. }
-        | Benchmark::Hints(options)
+        | Benchmark::Join(options)
         | Benchmark::Linearizable(options)
         | Benchmark::Counters(options)
         | Benchmark::Indexes(options)
@@ -218,9 +207,7 @@ async fn run(mut benchmark: Benchmark) -> Result<()> {
         Benchmark::Sustained { system, .. } => generated::sustained::run(options, system, &report).await?,
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
         Benchmark::Scale { part, .. } => scale::run(options, part, &report).await?,
-        Benchmark::Join { trickle: false, .. } => join::run(options, &report).await?,
-        Benchmark::Join { trickle: true, .. } => join_trickle::run(options, &report).await?,
-        Benchmark::Hints(_) => hints::run(options, &report).await?,
+        Benchmark::Join(_) => join::run(options, &report).await?,
         Benchmark::Sick { system, .. } => sick::run(options, system, &mut report).await?,
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,

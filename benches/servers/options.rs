@@ -18,7 +18,7 @@ pub(crate) struct Options {
     /// Change a setting of that binary from its default
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<String>,
-    /// The size of the largest data set, in `ranges`, `indexes`, `tail`, `growth`, `join --trickle`, `sustained` and `queries`
+    /// The size of the largest data set, in `ranges`, `indexes`, `tail`, `growth`, `join`, `sustained` and `queries`
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1_000..))]
     pub(crate) keys: Option<u64>,
     /// Write the results to this page, even after a quick or filtered run

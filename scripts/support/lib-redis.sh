@@ -90,19 +90,6 @@ need_haproxy() (
   cd "$ROOT" && mkdir -p "$TOOLS" && mv "$download/files/usr/sbin/haproxy" "$TOOLS/"
 )
 
-# Installs conda-forge's Apache Kvrocks, unless there is a kvrocks on PATH. Fails if it is unavailable.
-need_kvrocks() {
-  local conda prefix=$TOOLS/kvrocks-2.14.0
-  PATH=$PATH:$prefix/bin
-  if have kvrocks; then return; fi
-  for conda in micromamba mamba conda; do
-    have "$conda" || continue
-    say "installing Apache Kvrocks from conda-forge with $conda"
-    "$conda" create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kvrocks==2.14.0 >&2 && return
-  done
-  return 1
-}
-
 # -- Benchmarks of the Redis listener --
 
 # Runs redis-benchmark with 100-byte values and prints its rate. It fails at the first error reply. $1: port.
