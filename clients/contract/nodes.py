@@ -73,9 +73,11 @@ class Nodes:
 
     def __enter__(self) -> Self:
         process = self._stack.enter_context(subprocess.Popen(self._command, stdout=PIPE, stderr=PIPE, text=True))
-        self._stack.callback(process.terminate)
         reader = threading.Thread(target=self._log.extend, args=[process.stderr], daemon=True)
         reader.start()
+        # These run in reverse order, and before Popen closes the pipe that the reader uses.
+        self._stack.callback(reader.join)
+        self._stack.callback(process.terminate)
         if not any("quorate where" in line for line in process.stdout or []):
             reader.join()
             raise RuntimeError(f"the nodes have not started: {''.join(self._log)}")
