@@ -629,7 +629,7 @@ fn debian_package_contains_the_files_the_unit_needs() {
     for path in ["man/man1/quorate.1.gz", "man/man1/quorate-put.1.gz", "bash-completion/completions/quorate"] {
         assert!(stored.contains(&format!(" ./usr/share/{path}\n")), "{path} is not in\n{stored}");
     }
-    for name in ["copyright", "third-party-notices.txt"] {
+    for name in ["copyright", "third-party-notices.txt", "docs/guides/deploy.md"] {
         assert!(stored.contains(&format!(" ./usr/share/doc/quorate/{name}\n")), "{name} is not in\n{stored}");
     }
     assert!(stored.lines().all(|line| line.contains(" root/root ")), "{stored}");
@@ -641,6 +641,12 @@ fn debian_package_contains_the_files_the_unit_needs() {
         kept.contains("/etc/quorate/quorate.toml"),
         "the configuration must be a conffile, or upgrades overwrite it"
     );
+}
+
+/// Every operator edits this file. If the package's copy changes too, dpkg asks which to keep, and an unattended upgrade fails.
+#[test]
+fn debian_configuration_is_that_of_the_last_release() {
+    assert_eq!(crc32fast::hash(read("packaging/debian/quorate.toml").as_bytes()), 0x22bd_4703);
 }
 
 // -- Licence notices --------------------------------------------------------------------------------------------------
