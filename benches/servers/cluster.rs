@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use crate::Result;
-use crate::client::{self, Client, Protocol};
+use crate::client::{self, Protocol};
 use crate::launch::Plan;
-use crate::load::{self, Generator, Load};
+use crate::load::{Generator, Load};
 use crate::measurement::Measurement;
 use crate::nodes::{Nodes, POLL_INTERVAL};
 
@@ -51,14 +51,6 @@ impl Cluster {
         self.nodes.add_usage(before, result).await
     }
 
-    /// Applies a load and returns only the client's part of the measurement, without waiting for background work.
-    pub(crate) async fn apply(&mut self, load: Load) -> Result<Measurement> {
-        let port = self.entry_port().await?;
-        let result = self.generator.run(self.protocol, port, load).await;
-        self.nodes.check_running()?;
-        result
-    }
-
     /// Returns a metric of some Quorate nodes, summed over the nodes and its labels.
     pub(crate) async fn metric(&self, nodes: Range<usize>, name: &str) -> Result<f64> {
         let mut sum = 0.0;
@@ -66,15 +58,6 @@ impl Cluster {
             sum += client::metric(*admin_port, name).await?;
         }
         Ok(sum)
-    }
-
-    /// Checks that a Quorate node can serve the first `keys` keys at level `one`, without repair.
-    pub(crate) async fn read_all_from(&self, node: usize, keys: u64, value_size: usize) -> Result<()> {
-        let mut client = Client::connect(self.protocol, self.quorate_ports[node][0]).await?;
-        for index in 0..keys {
-            client.get(&format!("{}?r=one&repair=off", load::key(index)), value_size).await?;
-        }
-        Ok(())
     }
 
     pub(crate) async fn entry_port(&mut self) -> Result<u16> {

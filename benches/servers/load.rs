@@ -49,10 +49,6 @@ impl Load {
         Self { mix: Mix::Insert, max_time: Duration::MAX, max_writes: keys }
     }
 
-    pub(crate) fn insert_for(max_time: Duration) -> Self {
-        Self { mix: Mix::Insert, max_time, max_writes: u64::MAX }
-    }
-
     pub(crate) fn read(max_time: Duration) -> Self {
         Self { mix: Mix::UniformRead, max_time, max_writes: u64::MAX }
     }
