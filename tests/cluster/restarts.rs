@@ -115,7 +115,13 @@ async fn rolling_restart_without_disks_fails_no_request() {
 /// With more nodes than replicas, writes are forwarded to the node that stops.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_fails_no_forwarded_request() {
-    rolling_restarts(4, |server, _| assert!(server.terminate().success())).await;
+    rolling_restarts(4, |server, _| {
+        assert!(server.terminate().success());
+
+        let blames_a_peer = |line: &&str| line.contains("a member is down") && line.contains("this node is stopping");
+        assert_eq!(server.log().lines().find(blames_a_peer), None);
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -45,6 +45,13 @@ impl Peers {
         self.detector().is_stuttering(self.inner.env.clock.now())
     }
 
+    /// Closes this node's connections for good. The members are then marked down without a warning.
+    pub(crate) async fn disconnect(&self) {
+        self.inner.is_stopping.store(true, Ordering::Release);
+        self.inner.transport.shutdown().await;
+        self.close();
+    }
+
     pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
         self.inner.down_causes.lock()
     }
@@ -142,9 +149,11 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
 
     let now = peers.inner.env.clock.now();
     peers.down_causes().insert(store, cause);
-    peers.inner.metrics.peers.went_down.inc();
-    let hello = peers.up().get(store).and_then(|peer| peer.hello.clone());
-    warn!(%store, name = hello.as_ref().map(|hello| hello.name.as_str()), why = reason, "a member is down");
+    if !peers.inner.is_stopping.load(Ordering::Acquire) {
+        peers.inner.metrics.peers.went_down.inc();
+        let hello = peers.up().get(store).and_then(|peer| peer.hello.clone());
+        warn!(%store, name = hello.as_ref().map(|hello| hello.name.as_str()), why = reason, "a member is down");
+    }
 
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store) {

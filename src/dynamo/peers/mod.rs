@@ -256,6 +256,8 @@ struct Inner {
     heartbeat_targets: Mutex<BTreeMap<StoreId, String>>,
     /// Whether heartbeats have started, which happens after the startup identity check.
     watching: AtomicBool,
+    /// Whether this node is closing its connections, so that a failed heartbeat says nothing about a member.
+    is_stopping: AtomicBool,
     /// The member that knows the newest layout, where that is newer than this node's.
     ahead: watch::Sender<Option<PeerWithNewerLayout>>,
     layout_lag: Mutex<layout_lag::LayoutLag>,
@@ -333,6 +335,7 @@ impl Peers {
             chain: ArcSwapOption::empty(),
             heartbeat_targets: Mutex::default(),
             watching: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             ahead: watch::channel(None).0,
             layout_lag: Mutex::default(),
             up: ArcSwap::default(),

@@ -31,8 +31,7 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StopErr
     drain::wait_until_peers_stop_forwarding(node, give_up.at).await;
     give_up.wait_until(Duration::from_millis(5), || node.coordinator.in_flight() == 0).await;
 
-    node.transport.shutdown().await;
-    node.peers.close();
+    node.peers.disconnect().await;
     let flushed = node.replica.shutdown(true).await;
     stop_tasks(node).await;
     services.host.env.tasks.shutdown().await;
@@ -67,8 +66,7 @@ pub(crate) async fn crash(handle: &Node) {
     end_disk_faults(node);
     #[cfg(feature = "http")]
     super::listeners::close_listeners(&handle.services(), LAST_RESPONSE_TIME).await;
-    node.transport.shutdown().await;
-    node.peers.close();
+    node.peers.disconnect().await;
     // Only writing the clean shutdown marker can fail.
     let _unmarked = node.replica.shutdown(false).await;
     stop_tasks(node).await;
