@@ -96,6 +96,8 @@ pub(crate) struct NodeState {
     pub(super) busy: AtomicBool,
     pub(super) cluster_service: ClusterService,
     pub(super) auto_join: Setting<bool>,
+    /// Why the latest update of the membership file has failed.
+    pub(super) membership_file_error: Mutex<Option<std::io::Error>>,
     /// Present only if fault injection is enabled.
     pub(super) fault_injection: Option<FaultInjection>,
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the listeners serve backups"))]

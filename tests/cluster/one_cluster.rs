@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate::kv::admin::Status;
 use quorate::{Bucket, Key, Kv as _, ObjectId, ReadOptions, WriteOptions};
 
 use crate::linearizable::{TIMEOUT, wait_until};
@@ -119,6 +120,22 @@ async fn first_node_without_seeds_that_knows_of_no_cluster_gives_the_members_tim
     servers[0].start();
     servers[0].wait_until_ready().await;
     assert!(has(&servers[0], "old").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_warns_until_it_can_write_its_membership_file() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let file = root.path().join("missing/membership");
+    let mut servers = three_nodes(root.path(), 3);
+    servers[0].set("node.membership.file", file.to_str().unwrap());
+    start_with_old_key(&mut servers).await;
+
+    let warns = |status: &Status| status.attention.iter().any(|warning| warning.code == "membership_file");
+    servers[0].wait_for("a warning", warns).await;
+    std::fs::create_dir(file.parent().unwrap()).unwrap();
+    servers[0].wait_for("the end of the warning", |status| !warns(status)).await;
+    assert!(file.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -364,6 +364,13 @@ impl HealthCheck<'_> {
         }
 
         self.check_disk(list);
+        if let Some(error) = &*self.node.membership_file_error.lock() {
+            let text = format!(
+                "this node cannot update node.membership.file, which keeps it from creating a second cluster after \
+                 it loses its disk: {error}. Let its user write to that file's directory"
+            );
+            list.add("membership_file", text);
+        }
 
         let health = self.node.replica.health();
         if self.node.join_state() == JoinState::Serving

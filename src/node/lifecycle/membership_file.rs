@@ -22,7 +22,7 @@ when it starts with an empty store. Delete it only if no member has data any mor
 ";
 
 /// Time after which a failed update is repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 fn configured_path(options: &NodeOptions) -> Option<PathBuf> {
     if options.fleet.ephemeral { None } else { options.membership_file.clone() }
@@ -55,10 +55,11 @@ async fn maintain(node: Arc<NodeState>, path: PathBuf) {
             let target = path.clone();
             let result = tokio::task::spawn_blocking(move || update(&target, is_needed)).await;
             if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
-                warn!(%error, path = %path.display(), "cannot update node.membership.file, which keeps an emptied node from creating a cluster");
+                report_failure(&node, &path, error);
                 node.env.clock.sleep(RETRY_DELAY).await;
                 continue;
             }
+            *node.membership_file_error.lock() = None;
             exists = Some(is_needed);
         }
 
@@ -71,6 +72,15 @@ async fn maintain(node: Arc<NodeState>, path: PathBuf) {
             return;
         }
     }
+}
+
+/// Keeps the error for the node's status, and logs the first of a series.
+fn report_failure(node: &NodeState, path: &Path, error: io::Error) {
+    let mut latest = node.membership_file_error.lock();
+    if latest.is_none() {
+        warn!(%error, path = %path.display(), "cannot update node.membership.file, which keeps an emptied node from creating a cluster");
+    }
+    *latest = Some(error);
 }
 
 fn update(path: &Path, is_needed: bool) -> io::Result<()> {

@@ -259,6 +259,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         busy: AtomicBool::new(false),
         cluster_service,
         auto_join,
+        membership_file_error: Mutex::new(None),
         fault_injection,
         backups,
         archives,
