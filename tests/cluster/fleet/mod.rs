@@ -11,4 +11,3 @@ mod seed_names;
 mod servers;
 #[cfg(feature = "cli")]
 mod service;
-mod speed;
