@@ -45,7 +45,7 @@ impl Peers {
         self.detector().is_stuttering(self.inner.env.clock.now())
     }
 
-    /// Closes this node's connections for good. The members are then marked down without a warning.
+    /// Closes this node's connections permanently. It still marks its peers down afterwards, but logs no warning.
     pub(crate) async fn disconnect(&self) {
         self.inner.is_stopping.store(true, Ordering::Release);
         self.inner.transport.shutdown().await;

@@ -56,6 +56,7 @@ async fn maintain(node: Arc<NodeState>, path: PathBuf) {
             let result = tokio::task::spawn_blocking(move || update(&target, is_needed)).await;
             if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
                 report_failure(&node, &path, error);
+                exists = None;
                 node.env.clock.sleep(RETRY_DELAY).await;
                 continue;
             }
