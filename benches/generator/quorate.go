@@ -108,7 +108,7 @@ func (db quorateRecords) get(key string) (value []byte, version string, err erro
 func (db quorateRecords) put(key string, value []byte, version, requestID string) error {
 	headers := []string{"Idempotency-Key", requestID, "Content-Type", "application/octet-stream"}
 	if version != "" {
-		headers = append(headers, "Quorate-Context", version)
+		headers = append(headers, "Quorate-Context", version, "Quorate-Attempt", "first")
 	}
 	return db.send(func(node string) error {
 		_, _, err := call("PUT", node+"/v1/kv/records/"+key, string(value), headers...)

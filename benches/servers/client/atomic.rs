@@ -36,15 +36,16 @@ impl Client {
         }
     }
 
-    /// Reads a value and then replaces it. In Quorate, the write has the context of the read.
+    /// Reads a value and then replaces it. In Quorate, the write has the headers that the shipped clients send.
     pub(crate) async fn update(&mut self, target: &str, value: &[u8]) -> Result<(), RequestError> {
         let Self::Quorate(socket) = self else {
             self.get(target, value.len()).await?;
             return self.put(target, value).await;
         };
         let (head, _) = http::call_with_headers(socket, "GET", &format!("/v1/kv/{target}"), "", &[]).await?;
-        let context = format!("Quorate-Context: {}\r\n", http::header(&head, "quorate-context")?);
-        self.send_with("PUT", target, &(context + &idempotency_header()), value).await
+        let context = http::header(&head, "quorate-context")?;
+        let headers = format!("Quorate-Context: {context}\r\nQuorate-Attempt: first\r\n{}", idempotency_header());
+        self.send_with("PUT", target, &headers, value).await
     }
 
     /// Replaces a value that has the `expected` version, and returns the new one. A conflict is an error.
