@@ -43,14 +43,8 @@ export async function isRepairPaused() {
   return workers.some(({ name, state }) => name === 'hints' && state === 'paused');
 }
 
-/** Returns a node's disk fault, if it has one. Releases before 0.4.0 lack the route. */
-export async function getDiskFault(via) {
-  try {
-    return (await get('admin/faults/disk', {}, via)).disk;
-  } catch (error) {
-    if (error.status !== 404) throw error;
-  }
-}
+/** Returns a node's disk fault, if it has one. */
+export const getDiskFault = async (via) => (await get('admin/faults/disk', {}, via)).disk;
 
 /** Returns every owner's copy with its `faults`, `diskFault` and pending `hints`, asking directly those that are cut off. */
 export async function inspectThroughRelay(id) {

@@ -14,14 +14,14 @@ const OVERLAPS = {
   nowhere: 'R and W do not overlap',
 };
 
-/** Describes a bucket's replicas, levels and limits in one line. A node of release 0.4.0 or older reports no placement. */
-export function summary({ n, r, w, ttl, group_by, placement, max_rate, max_bytes, protected: isProtected }) {
-  const regions = Object.entries(placement?.replicas ?? {}).map(([region, count]) => `${region} ${count}`);
-  const replicas = `N ${placement?.total ?? n}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
-  const leaving = placement?.leaving && `still written to ${placement.leaving.join(', ')}`;
+/** Describes a bucket's replicas, levels and limits in one line. */
+export function summary({ r, w, ttl, group_by, placement, max_rate, max_bytes, protected: isProtected }) {
+  const regions = Object.entries(placement.replicas).map(([region, count]) => `${region} ${count}`);
+  const replicas = `N ${placement.total}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
+  const leaving = placement.leaving && `still written to ${placement.leaving.join(', ')}`;
   const groups = group_by && `grouped by ${group_by}`;
   const guardRails = [max_rate && `max ${number(max_rate)} requests/s`, max_bytes && `max ${bytes(max_bytes)}`, isProtected && 'protected'];
-  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement?.overlap], leaving, ...guardRails]
+  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement.overlap], leaving, ...guardRails]
     .filter(Boolean)
     .join(' · ');
 }
