@@ -179,11 +179,10 @@ def equal(actual: object, expected: object) -> None:
 
 
 @contextmanager
-def fails(kind: str, naming: str = "") -> Iterator[None]:
+def fails(kind: str) -> Iterator[None]:
     try:
         yield
     except CallError as error:
         assert error.kind == kind, f"expected an error of the kind {kind}, got {error}"  # noqa: PT017
-        assert naming in str(error), f"expected an error that names {naming}, got {error}"  # noqa: PT017
     else:
         raise AssertionError(f"expected an error of the kind {kind}, but the call succeeded")

@@ -66,9 +66,6 @@ class Nodes:
         base = _reserve_ports(self._stack)
         self._command = [binary, "dev", f"--regions=near={len(NEAR)},far={len(FAR)}", f"--base-port={base}"]
         self.near, self.far = f"http://127.0.0.1:{base}", f"http://127.0.0.1:{base + 10 * len(NEAR)}"
-
-        version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
-        self.release = tuple(map(int, version.split(".")[:2]))
         self.http = httpx.Client(timeout=DEADLINE, trust_env=False, limits=httpx.Limits(max_connections=None))
 
     def __enter__(self) -> Self:

@@ -1,7 +1,6 @@
 """The promises of docs/guides/client-contract.md, as scenarios for every client."""
 
 import itertools
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -161,11 +160,7 @@ def an_update_keeps_expiry_and_metadata(case: Case, op: str) -> None:
 
     [after] = case.siblings()
     equal(case.values(), [["a", "b", "c"]])
-    if op == "transaction" and case.nodes.release < (0, 8):
-        # Such a node gets the remaining time.
-        equal([lifetime(after), *attributes(after)[1:]], [1, *attributes(before)[1:]])
-    else:
-        equal(attributes(after), attributes(before))
+    equal(attributes(after), attributes(before))
 
 
 @scenario("expiry", ttls=[2 * HOUR, HOUR], latest=0)
@@ -228,13 +223,12 @@ def a_value_that_expires_during_an_update_stays_expired(case: Case) -> None:
 @scenario("expiry", LIBRARIES, bucket={"mode": "lww"})
 def an_update_keeps_the_expiry_of_a_touch_after_its_read(case: Case) -> None:
     def touch() -> None:
-        if case.nodes.release >= (0, 8):
-            case.request("PATCH", touch="true", ttl=5 * HOUR)
+        case.request("PATCH", touch="true", ttl=5 * HOUR)
 
     case.seed("a", ttl=HOUR)
     with case.before_first_put(touch) as delayed:
         delayed.update("b")
-    equal([case.values(), lifetime(case.siblings()[0])], [[["a", "b"]], 5 if case.nodes.release >= (0, 8) else 1])
+    equal([case.values(), lifetime(case.siblings()[0])], [[["a", "b"]], 5])
 
 
 @scenario("expiry", LIBRARIES, bucket={"r": "all", "w": "one"})
@@ -251,19 +245,7 @@ def an_update_through_a_cache_keeps_the_stored_expiry(case: Case) -> None:
     stored.seed("a", ttl=HOUR)
     [before] = stored.siblings()
     equal(case.near.update("b"), ["a", "b"])
-    equal(stored.siblings()[0].get("expires_at"), before["expires_at"] if case.nodes.release >= (0, 8) else None)
-
-
-def is_refused_by_an_older_node(case: Case, option: str, call: Callable[[], object]) -> bool:
-    """Returns whether the nodes lack an option, after checking that they say so and store nothing."""
-    if case.nodes.release >= (0, 8):
-        return False
-
-    before = case.siblings()
-    with fails("other" if case.client == "cli" else "not_applied", naming=option):
-        call()
-    equal(case.siblings(), before)
-    return True
+    equal(stored.siblings()[0].get("expires_at"), before["expires_at"])
 
 
 @scenario("expiry", basic=True)
@@ -272,9 +254,6 @@ def is_refused_by_an_older_node(case: Case, option: str, call: Callable[[], obje
 @scenario("expiry", bucket={"r": "each_quorum", "w": "local_quorum", "blind_writes": "overwrite"})
 @scenario("expiry", bucket=LINEARIZABLE)
 def a_put_can_keep_the_expiry_or_set_it_only_on_creation(case: Case) -> None:
-    if is_refused_by_an_older_node(case, "keep_ttl", lambda: case.near.put("a", keep_ttl=True)):
-        return
-
     case.far.put("a", ttl=HOUR, keep_ttl=True)
     case.near.put("b", ttl=5 * HOUR, keep_ttl=True)
     case.far.put("c", keep_ttl=True)
@@ -286,9 +265,6 @@ def a_put_can_keep_the_expiry_or_set_it_only_on_creation(case: Case) -> None:
 @scenario("expiry", bucket={"r": "all", "w": "one", "mode": "lww"})
 @scenario("expiry", bucket=LINEARIZABLE)
 def a_touch_changes_only_the_expiry_and_revives_nothing(case: Case) -> None:
-    if is_refused_by_an_older_node(case, "touch", lambda: case.near.touch(ttl=HOUR)):
-        return
-
     equal(case.near.touch(ttl=HOUR), False)
     case.far.put("a", ttl=HOUR)
     equal(case.near.touch(ttl=3 * HOUR), True)
@@ -304,9 +280,6 @@ def a_touch_changes_only_the_expiry_and_revives_nothing(case: Case) -> None:
 @scenario("expiry", bucket={"mode": "counter"})
 @scenario("expiry", bucket=LINEARIZABLE)
 def an_increment_can_set_the_expiry_only_on_creation(case: Case) -> None:
-    if is_refused_by_an_older_node(case, "keep_ttl", lambda: case.near.increment(keep_ttl=True)):
-        return
-
     equal(case.near.increment(ttl=HOUR, keep_ttl=True), 1)
     [first] = case.siblings()
     case.far.increment(ttl=HOUR, keep_ttl=True)
@@ -319,17 +292,12 @@ def an_increment_can_set_the_expiry_only_on_creation(case: Case) -> None:
 @scenario("round trips", basic=True, handle={})
 @scenario("round trips", LIBRARIES, bucket={"mode": "lww"}, handle={"one_round_trip": True})
 def a_first_attempt_needs_no_read_on_its_node(case: Case, handle: dict[str, Any]) -> None:
-    if handle and is_refused_by_an_older_node(
-        case, "one_round_trip", lambda: case.near.with_options(**handle).put("a")
-    ):
-        return
-
     reads: list[bool] = []
     with case.recording_reads(reads) as proxied:
         # A node that has just stalled reads before any write.
         while len(reads) < 10 and all(reads):
             proxied.with_options(**handle).put("a")
-    equal([all(reads), case.values()], [case.nodes.release < (0, 8), [["a"]]])
+    equal([all(reads), case.values()], [False, [["a"]]])
 
 
 @scenario("round trips", bucket={"mode": "lww"})
@@ -399,7 +367,7 @@ def a_cut_off_node_does_not_confirm_its_settings(case: Case) -> None:
 def settings_that_hold_are_confirmed_without_a_write(case: Case) -> None:
     url = f"{case.nodes.near}/v1/buckets/{case.bucket}"
     before = case.nodes.http.get(url).headers["etag"]
-    equal(case.near.ensure_and_confirm(PROTECTED), case.nodes.release >= (0, 8))
+    equal(case.near.ensure_and_confirm(PROTECTED), True)
     equal(case.nodes.http.get(url).headers["etag"], before)
 
 

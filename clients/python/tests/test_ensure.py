@@ -63,7 +63,20 @@ def test_clients_that_start_at_once_all_succeed(cluster, key):
     assert view(cluster, key).items() >= {"mode": "lww", "ttl": "1m"}.items()
 
 
-def test_it_repeats_a_write_that_a_simultaneous_one_replaced(cluster, key):
+def test_clients_that_set_different_settings_at_once_lose_none(cluster, key):
+    settings = {"max_siblings": 9, "max_rate": 500, "w": "all"}
+
+    def start(endpoint, name):
+        with Client(endpoint, timeout=30) as client:
+            client.bucket(key).ensure(**{name: settings[name]}, timeout=100)
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(start, cluster.endpoints, settings))
+    confirmed = httpx.get(f"{cluster.endpoints[0]}/v1/buckets/{key}?confirm=true", trust_env=False, timeout=30)
+    assert confirmed.json().items() >= settings.items()
+
+
+def test_it_does_not_undo_a_change_that_follows_its_write(cluster, key):
     changes = [("ttl=never", "w=all")]
 
     def respond(request):
@@ -72,26 +85,14 @@ def test_it_repeats_a_write_that_a_simultaneous_one_replaced(cluster, key):
             operator_sets(cluster, key, *changes.pop())
         return response
 
-    ensure_through(respond, key, ttl=60)
-    assert view(cluster, key).items() >= {"ttl": "1m", "w": "all"}.items()
-
-
-def test_it_does_not_undo_a_delete_that_follows_its_write(cluster, key):
-    def respond(request):
-        response = request.forward(cluster.endpoints[0])
-        if request.method == "PUT":
-            url = f"{cluster.endpoints[0]}/v1/buckets/{key}?timeout=30s"
-            httpx.delete(url, trust_env=False, timeout=60).raise_for_status()
-        return response
-
     assert len(ensure_through(respond, key, ttl=60)) == 1
-    assert not view(cluster, key)["configured"]
+    assert view(cluster, key).items() >= {"ttl": None, "w": "all"}.items()
 
 
-def test_it_passes_on_unknown_settings_and_other_regions_and_ends(cluster):
+def test_it_passes_on_unknown_settings_and_other_regions(cluster):
     stored = view(cluster, "feed") | {"regions": {"eu": 2}, "newer": [1]}
     puts = ensure_through(lambda _: httpx.Response(200, json=stored), "feed", regions={"us": 0}, newest=True)
-    assert len(puts) == 2
+    assert len(puts) == 1
     assert puts[0].headers["if-match"] == f'"{stored["etag"]}"'
     assert json.loads(puts[0].body).items() >= {"regions": {"eu": 2, "us": 0}, "newer": [1], "newest": True}.items()
 

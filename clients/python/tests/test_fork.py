@@ -202,7 +202,13 @@ def test_a_fork_that_skips_pythons_hooks_is_detected(echo: Client) -> None:
     bucket = echo.bucket("b", JSON)
     parent = echoed(bucket)
     # As a server written in C does. `PyDLL` keeps the GIL during the call.
-    assert in_child(lambda: echoed(bucket), fork=ctypes.PyDLL(None).fork) != parent
+    # The child would wait forever to hand the GIL to a thread that has asked for it, so no thread may ask.
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(DEADLINE)
+    try:
+        assert in_child(lambda: echoed(bucket), fork=ctypes.PyDLL(None).fork) != parent
+    finally:
+        sys.setswitchinterval(interval)
 
 
 def test_a_child_with_the_process_id_of_an_ancestor_is_detected(echo: Client, monkeypatch: pytest.MonkeyPatch) -> None:

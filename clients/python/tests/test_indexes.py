@@ -104,7 +104,7 @@ def test_outcomes_cover_earlier_pages_and_attempts():
 
 
 def test_ensure_index_waits_until_ready_or_its_timeout():
-    building = {"name": "i", "fields": ["/a"], "scope": "bucket", "ready": False, "members": []}
+    building = {"name": "i", "fields": ["/a"], "scope": "bucket", "ready": False, "members": [], "version": 2}
     replies = [{"indexes": []}, building, problem(404, "not_known", "not_applied"), building | {"ready": True}]
     replies += [{"indexes": [building]}, problem(503, "overloaded", "not_applied", {"retry-after": "3600"})]
     with replying(*replies) as (url, requests), Client(url) as client:
@@ -222,12 +222,3 @@ def test_arrays_are_queried_and_counted(cluster, connect, key):
     bucket.put("d", {"year": 1918, "items": [{"sku": sku} for sku in range(1001)]})
     until(lambda: all(member.counted and member.truncated == 1 for member in bucket.indexes()[0].members))
     assert all(member.bytes > 0 and member.not_indexed == 1 for member in bucket.indexes()[0].members)
-
-
-def test_the_index_status_of_an_older_node_has_defaults():
-    members = [{"node": "n1", "state": "built", "percent": 100, "not_indexed": 2}]
-    status = {"name": "i", "fields": ["/a"], "scope": "bucket", "ready": True, "members": members}
-    with replying({"indexes": [status]}) as (url, _), Client(url, timeout=60) as client:
-        [index] = client.bucket("b").indexes()
-    assert index.version == 1
-    assert vars(index.members[0]) == members[0] | {"truncated": 0, "bytes": 0, "counted": False}

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import httpx
 import pytest
 from cluster import DEADLINE, quorate, until
-from proxy import proxy
+from proxy import problem, proxy
 
-from quorate import JSON, AsyncClient, Client, Put
+from quorate import JSON, AsyncClient, Client, NotAppliedError, Put
 
 NEAR = {"max_bytes": 1 << 20, "max_staleness": 3600}
 
@@ -135,6 +135,22 @@ def test_a_client_restores_its_cache_instead_of_writing_to_a_store(cluster, key)
             use()
             until(has_cache)
             assert set(kinds) == {"settings_lost"}
+
+
+def test_a_write_to_a_missing_cache_is_not_subject_to_the_rules_of_a_store(cluster, key):
+    is_up = threading.Event()
+
+    def respond(request):
+        return request.forward(cluster.endpoints[0]) if is_up.is_set() else problem(503, "not_serving", "not_applied")
+
+    with proxy(respond) as (url, _), reporting(url, max_attempts=100) as (client, kinds):
+        bucket = client.bucket(key, JSON)
+        with pytest.raises(NotAppliedError):
+            bucket.ensure(role="cache", timeout=0.1)
+        is_up.set()
+        # In a store bucket, this write would need a context.
+        bucket.put("k", 1, idempotency_key=key)
+        assert kinds == ["settings_lost"]
 
 
 def test_a_near_cache_answers_for_an_absent_key(cluster, client, key):

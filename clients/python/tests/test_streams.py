@@ -14,19 +14,10 @@ def test_a_listing_follows_its_cursor(client, key):
     assert [entry.value for entry in bucket.entries(page_size=4)] == [0, 1, 2, 3, 4, 0]
 
 
-def test_a_listing_is_the_same_through_a_node_that_rejects_compact(cluster, client, key):
+def test_a_listing_decodes_text_and_binary_keys_and_values(client, key):
     values = {"text é": "é\n".encode(), "zeros": bytes(3), b"\xff": b""}
     client.bucket(key).batch([Put(name, value) for name, value in values.items()])
-
-    def respond(request):
-        if "compact" in request.path:
-            return problem(400, "bad_parameter", "not_applied")
-        return request.forward(cluster.endpoints[0])
-
-    with proxy(respond) as (url, requests), Client(url, timeout=60) as older:
-        for each in (client, older):
-            assert {entry.key: entry.value for entry in each.bucket(key).entries(r="all", page_size=2)} == values
-    assert sum("compact" in request.path for request in requests) == 1
+    assert {entry.key: entry.value for entry in client.bucket(key).entries(r="all", page_size=2)} == values
 
 
 def test_a_delimiter_lists_folders_among_the_keys(client, key):
@@ -46,17 +37,6 @@ def test_a_delimiter_lists_folders_among_the_keys(client, key):
         bucket.entries(delimiter="/")
     with pytest.raises(ValueError, match="delimiter is empty"):
         bucket.keys(delimiter="")
-
-
-def test_a_node_without_delimiters_is_named_as_the_cause():
-    detail = 'unknown parameter "delimiter_b64": this request takes prefix'
-    refusal = {"code": "bad_parameter", "detail": detail, "outcome": "not_applied"}
-    with (
-        proxy(lambda _: httpx.Response(400, json=refusal)) as (url, _),
-        Client(url, timeout=60) as client,
-        pytest.raises(NotAppliedError, match=r"needs release 0\.8\.0"),
-    ):
-        list(client.bucket("b").keys(delimiter="/"))
 
 
 def test_a_listing_with_gaps_fails_unless_they_are_allowed():

@@ -132,11 +132,8 @@ async function readAndSend<T>(core: Core<T>, items: Item<T>[], options: CallOpti
   }
 }
 
-/** Returns whether the response had reached its limit of 8 MiB. Releases before 0.7.0 give no reason for that. */
-function didNotFit<T>({ result }: Item<T>): boolean {
-  if (!(result instanceof RequestError)) return false;
-  return result.reason === 'batch_full' || (result.code === 'overloaded' && !result.retryAfterMs);
-}
+/** Returns whether the response had reached its limit of 8 MiB. */
+const didNotFit = <T>({ result }: Item<T>) => result instanceof RequestError && result.reason === 'batch_full';
 
 function* split<T>(items: Iterable<Item<T>>): Generator<Item<T>[]> {
   let [part, total]: [Item<T>[], number] = [[], 0];

@@ -247,9 +247,10 @@ export class Core<T> {
     // In an outage, the write may fail before it is sent.
     this.cache.loads.recordWrite();
     if (!restore) return this.sendWithContext(step, document, decode);
-    // A store bucket would keep the value permanently. Older nodes ignore the header, so check the settings too.
+    // A store bucket would keep the value permanently.
     const send = () => this.sendWithContext(step, { ...document, role: 'cache' }, decode);
     try {
+      // If the settings show a store, restore first. Its rules could fail the write before a node sees the role.
       if ((await this.settings({ timeoutMs, signal })).isCache) return await send();
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;

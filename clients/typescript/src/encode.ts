@@ -24,7 +24,6 @@ export interface Document extends Patch {
   repair?: 'async';
   ttl?: string;
   expires_at?: string;
-  // These three are sent only if set, because an older node refuses them.
   keep_ttl?: true;
   touch?: true;
   one_round_trip?: true;

@@ -1,8 +1,7 @@
 // Creating a bucket, or changing some of its settings.
 //
-// A PUT replaces all settings, so this reads them, merges the named ones, and writes on condition of the ETag. Two
-// writes at the same moment can both succeed before release 0.6.0, and the later wins. The settings are therefore read
-// again after a write.
+// A PUT replaces all settings, so this reads them, merges the named ones, and writes on condition of the ETag. Of
+// concurrent writes with one ETag at most one succeeds, and the others start again.
 //
 // A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it
 // cannot, its own decide, so that an application can start, and the result is unconfirmed.
@@ -63,13 +62,9 @@ const READ_ONLY = [
   'max_clock_drift',
   'placement',
 ];
-/** The mean time from a write to its check, in which a concurrent write completes. */
-const CHECK_DELAY_MS = 500;
-/** If this many writes leave the same settings, the node has them in another spelling, or a client restores them. */
-const MAX_FUTILE_WRITES = 2;
 
 type WireSettings = Record<string, unknown> & { regions?: Record<string, number> };
-type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null; generation: number };
+type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null };
 
 const wireName = (option: string) => option.replace(/Ms$/, '').replace(/[A-Z]/g, (upper) => `_${upper.toLowerCase()}`);
 
@@ -153,7 +148,7 @@ export async function ensure<T>(core: Core<T>, settings: BucketSettings, options
 }
 
 export function logUnconfirmed(bucket: string): void {
-  const cause = 'the node reaches no majority, or is older than 0.8.0';
+  const cause = 'the node reaches no majority';
   console.warn(`quorate: the settings of bucket ${bucket} are unconfirmed and may be outdated: ${cause}`);
 }
 
@@ -192,58 +187,44 @@ async function writeUntilSet<T>(core: Core<T>, settings: BucketSettings, options
   const decode = (reply: Reply) => {
     core.settingsByBucket.set(core.name, decodeSettings(reply));
     const view = JSON.parse(reply.body) as View;
-    return { etag: view.etag, own: ownSettings(view), generation: view.generation };
+    return { etag: view.etag, own: ownSettings(view) };
   };
-  const replaced: string[] = [];
-  let writtenGeneration = Infinity;
   const read = async () => {
     const readTimeoutMs = core.defaults.timeoutMs ?? core.nodes.timeoutMs;
     const within = (ms: number) => ({ timeoutMs: Math.min(readTimeoutMs, ms), signal });
-    // A write has needed a majority too.
-    const hasWritten = replaced.length > 0;
-    if (!hasWritten) {
-      try {
-        const request = { method: 'GET', path, query: { confirm: true }, isOptional: true };
-        return { ...(await core.call(request, decode, within(timeLeft() / 2))), isConfirmed: true };
-      } catch (error) {
-        if (!(error instanceof RequestError)) throw error;
-      }
+    try {
+      const request = { method: 'GET', path, query: { confirm: true }, isOptional: true };
+      return { ...(await core.call(request, decode, within(timeLeft() / 2))), isConfirmed: true };
+    } catch (error) {
+      if (!(error instanceof RequestError)) throw error;
     }
-    return { ...(await core.call({ method: 'GET', path }, decode, within(timeLeft()))), isConfirmed: hasWritten };
+    return { ...(await core.call({ method: 'GET', path }, decode, within(timeLeft()))), isConfirmed: false };
   };
-  const writeIfNeeded = async ({ etag, own, generation }: ReturnType<typeof decode>): Promise<boolean> => {
-    // Another client has deleted the bucket since the write, and a second write would undo that.
-    if (!etag && generation > writtenGeneration) return false;
+  const writeIfNeeded = async ({ etag, own }: ReturnType<typeof decode>): Promise<boolean> => {
     const merged = merge(own, reset, named);
     // The node would ignore any other.
     if (own.only_listed_regions && merged.only_listed_regions) merged.n = 0;
     const holds = (name: string) => comparable(name, own[name]) === comparable(name, merged[name]);
     if (etag && [...Object.keys(named), ...reset.map(wireName), 'regions'].every(holds)) return false;
-    const before = JSON.stringify(own);
-    if (replaced.filter((earlier) => earlier === before).length >= MAX_FUTILE_WRITES) return false;
     const headers = etag ? { 'if-match': `"${etag}"` } : { 'if-none-match': '*' };
     const request = { method: 'PUT', path, headers, body: formatJson(merged), writes: true };
     await core.call(request, decode, { timeoutMs: timeLeft(), signal });
-    replaced.push(before);
-    writtenGeneration = generation;
     return true;
   };
   let mayApply = false;
-  for (let conflicts = 0; ; ) {
-    let delay = CHECK_DELAY_MS * (0.5 + Math.random());
+  for (let conflicts = 0; ; conflicts++) {
     try {
       const view = await read();
-      if (!(await writeIfNeeded(view))) return view.isConfirmed;
-      if (2 * delay >= timeLeft()) return true;
-      mayApply = true;
+      // A write succeeds only once a majority has stored it.
+      return (await writeIfNeeded(view)) || view.isConfirmed;
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
       mayApply ||= error instanceof UnknownOutcomeError;
-      delay = error.retryAfterMs + backoff(conflicts++);
+      const delay = error.retryAfterMs + backoff(conflicts);
       if (!(error.isTransient || error.code === 'precondition_failed') || delay >= timeLeft()) {
         throw mayApply ? new UnknownOutcomeError({ ...error, mayApply }, {}) : error;
       }
+      await sleep(delay, signal);
     }
-    await sleep(delay, signal);
   }
 }

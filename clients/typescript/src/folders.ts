@@ -2,7 +2,6 @@
 
 import { text } from './codecs.js';
 import { encodeKey, fromBase64 } from './encode.js';
-import { NotAppliedError } from './errors.js';
 import type { Key } from './options.js';
 
 interface WireKey {
@@ -36,11 +35,4 @@ export function keysAndFolders(keys: WireKey[], folders: WireFolder[] = [], reve
   const named = all.map((item) => ({ item, name: item.key_b64 ? fromBase64(item.key_b64) : text.encode(item.key!) }));
   named.sort((one, other) => compareBytes(one.name, other.name) * (reverse ? -1 : 1));
   return named.map(({ item }) => item);
-}
-
-/** Rewords the error with which a release before 0.8.0 rejects a delimiter. It has no reason to match on. */
-export function explainOlderNode(error: unknown): never {
-  if (!(error instanceof NotAppliedError && error.detail.startsWith('unknown parameter "delimiter_b64"'))) throw error;
-  const detail = 'a listing with a delimiter needs release 0.8.0 or later; upgrade the node';
-  throw new NotAppliedError({ code: error.code, detail, requestId: error.requestId, mayApply: false });
 }

@@ -18,11 +18,11 @@ export interface IndexProgress {
   /** The member's current values that have no row, unless an empty array is the only cause. */
   notIndexed: number;
   /** The member's values that have array elements beyond the 1,000th, which are not indexed. */
-  truncated?: number;
+  truncated: number;
   /** The size of the member's index entries. */
-  bytes?: number;
-  /** Whether `notIndexed`, `truncated` and `bytes` are complete. Never true for a node of release 0.6.0. */
-  counted?: boolean;
+  bytes: number;
+  /** Whether `notIndexed`, `truncated` and `bytes` are complete. */
+  counted: boolean;
 }
 
 /** An index, and the progress of its build. */
@@ -33,8 +33,8 @@ export interface IndexStatus {
   /** Whether enough reachable replicas have built the index for a query at the bucket's `r`. */
   ready: boolean;
   members: IndexProgress[];
-  /** 1 for an index that was created while a member ran release 0.6.0, otherwise 2. */
-  version?: number;
+  /** The version of the rules: 2 for a new index. In version 1, only the first field may be an array. */
+  version: number;
 }
 
 interface WireStatus extends Omit<IndexStatus, 'members'> {
@@ -48,9 +48,8 @@ export function checkIndexName(name: string): string {
 
 const pathOf = (bucket: string, name: string) => `/v1/buckets/${bucket}/indexes/${checkIndexName(name)}`;
 
-function decodeStatus({ name, fields, scope, ready, members, version = 1 }: WireStatus): IndexStatus {
-  const defaults = { truncated: 0, bytes: 0, counted: false };
-  const progress = members.map(({ not_indexed: notIndexed, ...member }) => ({ ...defaults, ...member, notIndexed }));
+function decodeStatus({ name, fields, scope, ready, members, version }: WireStatus): IndexStatus {
+  const progress = members.map(({ not_indexed: notIndexed, ...member }) => ({ ...member, notIndexed }));
   return { name, fields, scope, ready: required('ready', ready), members: progress, version };
 }
 

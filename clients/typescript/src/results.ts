@@ -18,9 +18,6 @@ const equal = (a: Uint8Array, b: Uint8Array) => a.length === b.length && a.every
 
 /** The state of a key. */
 export class Entry<T> {
-  /** Whether a delete was concurrent with the values, and therefore did not remove them. */
-  readonly hasConcurrentDelete: boolean;
-
   constructor(
     /** A string if the key is valid UTF-8. */
     readonly key: Key,
@@ -32,10 +29,9 @@ export class Entry<T> {
     readonly context?: string,
     /** Set with `explain: true`. The entries of a listing's page, or of a transaction, share one. */
     readonly explain?: Explain,
-    hasConcurrentDelete?: boolean,
-  ) {
-    this.hasConcurrentDelete = hasConcurrentDelete ?? false;
-  }
+    /** Whether a delete was concurrent with the values, and therefore did not remove them. */
+    readonly hasConcurrentDelete = false,
+  ) {}
 
   get exists(): boolean {
     return this.siblings.length > 0;

@@ -7,7 +7,7 @@ import { decodeEntry, decodeRead, type Reply, required, type WireResult, type Wi
 import { encodeKey, type Request } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
-import { encodeDelimiter, explainOlderNode, keysAndFolders, type WireFolder } from './folders.js';
+import { encodeDelimiter, keysAndFolders, type WireFolder } from './folders.js';
 import type { CallOptions, FeedOptions, Key, KeysOptions, PageOptions, ReadOptions, Scalar } from './options.js';
 import { type ChangePage, Entry, type Page, type ReadResult } from './results.js';
 import { Floors } from './session.js';
@@ -129,7 +129,7 @@ export async function count<T>(core: Core<T>, source: Source<T, unknown>, option
   while (total !== limit) {
     const left = limit === Infinity ? undefined : limit - total;
     const parameters = { ...source.parameters, values: false, count: true, cursor, limit: left };
-    const part = await core.call(listRequest(core, options, parameters), decode, options).catch(explainOlderNode);
+    const part = await core.call(listRequest(core, options, parameters), decode, options);
     total += part.count;
     cursor = part.cursor;
     if (cursor === undefined) break;
@@ -173,18 +173,10 @@ async function* responses<T, Item>(
     const entries = decodeEntries(listed, core.codec, explain).map((row, at) => toItem(row, listed[at]!.term));
     return { entries, cursor: page.cursor ?? undefined, missing, explain };
   };
-  let compact: true | undefined = true;
   for (let left = limit ?? Infinity; left !== 0; ) {
-    const request = listRequest(core, options, { ...parameters, cursor, compact, limit: Math.min(left, pageSize) });
-    let page: ReturnType<typeof decode>;
-    try {
-      page = await persist(() => core.call(request, decode, options)).catch(explainOlderNode);
-    } catch (error) {
-      // Releases before 0.6.0 reject `compact`.
-      if (!(compact && error instanceof RequestError && error.code === 'bad_parameter')) throw error;
-      compact = undefined;
-      continue;
-    }
+    const query = { ...parameters, cursor, compact: true, limit: Math.min(left, pageSize) };
+    const request = listRequest(core, options, query);
+    const page = await persist(() => core.call(request, decode, options));
     if (page.missing > 0 && !allowGaps) {
       const error = new IncompleteListingError(
         `${page.missing} partitions have too few reachable replicas; list again later, or pass allowGaps`,

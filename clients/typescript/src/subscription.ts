@@ -12,7 +12,7 @@ const WAIT_MS = 5000;
 const TIMEOUT_MS = 5000;
 /** The pause between two polls, in which the changes of a busy bucket collect into one response. */
 const BATCH_DELAY_MS = 4;
-/** The pause after a rejection that only an upgrade or a new token can end. */
+/** The pause after an error that is not transient, such as a rejected token. */
 const REJECTED_DELAY_MS = 10_000;
 
 function decode({ body }: Reply): { keys: string[]; reset: boolean; cursor: string } {

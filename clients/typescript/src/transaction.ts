@@ -5,7 +5,7 @@ import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, type Reply, required, type WireSibling } from './decode.js';
 import { encodeKey, fromBase64, toBase64 } from './encode.js';
-import { ConditionFailedError, NotAppliedError, unknownIfRepeat } from './errors.js';
+import { ConditionFailedError, unknownIfRepeat } from './errors.js';
 import { Inheritance } from './inheritance.js';
 import { formatJson } from './json.js';
 import type {
@@ -18,12 +18,11 @@ import type {
 } from './options.js';
 import type { Entry } from './results.js';
 import { LATEST } from './session.js';
-import { backoff, formatDuration, sleep } from './time.js';
+import { backoff, sleep } from './time.js';
 
 interface WireOperation extends WireSibling {
   op: string;
   key_b64: string;
-  ttl?: string;
 }
 
 interface WireResult extends WireSibling {
@@ -79,19 +78,6 @@ export async function transact<T>(
   return send(core, ops, checked(options, [...CALL, 'conditions', ...RETRY, 'explain']));
 }
 
-/** A node before release 0.8.0 takes no fixed expiry in a transaction, and then gets the remaining time. */
-async function sendWithExpiries<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions): Promise<void> {
-  try {
-    await send(core, ops, options);
-  } catch (error) {
-    const isRejected = error instanceof NotAppliedError && error.code === 'bad_parameter';
-    if (!isRejected || !ops.some(({ expires_at }) => expires_at)) throw error;
-    const withTtl = ({ expires_at, ...op }: WireOperation) =>
-      expires_at ? { ...op, ttl: formatDuration(Date.parse(expires_at) - Date.now()) } : op;
-    await send(core, ops.map(withTtl), options);
-  }
-}
-
 /** One run of a transaction's function. Its reads become the conditions of its writes. */
 export interface Transaction<T> {
   /** Returns the key's value, or the one that this transaction has written. */
@@ -143,7 +129,7 @@ export async function transaction<T, R>(
     await result.catch(() => writes.clear());
     const conditions = [...reads.values()].map(unchanged);
     try {
-      if (reads.size + writes.size > 0) await sendWithExpiries(core, [...writes.values()], { ...options, conditions });
+      if (reads.size + writes.size > 0) await send(core, [...writes.values()], { ...options, conditions });
       return result;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;

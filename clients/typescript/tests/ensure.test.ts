@@ -60,10 +60,18 @@ test('clients that start at once all succeed', async () => {
   assertIncludes(await view(name), { mode: 'lww', ttl: '1m' });
 });
 
-test('ensure repeats a write that a simultaneous one replaced', async () => {
+test('clients that set different settings at once lose none', async () => {
+  const name = randomUUID();
+  const settings: BucketSettings[] = [{ maxSiblings: 9 }, { maxRate: 500 }, { w: 'all' }];
+  const buckets = cluster.endpoints.map((endpoint) => new Client(endpoint).bucket(name));
+  await Promise.all(buckets.map((bucket, node) => bucket.ensure(settings[node], { timeoutMs: 100_000 })));
+  assertIncludes(await view(`${name}?confirm=true`), { max_siblings: 9, max_rate: 500, w: 'all' });
+});
+
+test('ensure does not undo a change that follows its write', async () => {
   const name = randomUUID();
   let change: Promise<string> | undefined;
-  await ensureThrough(
+  const puts = await ensureThrough(
     async ({ method, forward }) => {
       const response = await forward();
       if (method === 'PUT') await (change ??= operatorSets(name, 'ttl=never', 'w=all'));
@@ -72,29 +80,15 @@ test('ensure repeats a write that a simultaneous one replaced', async () => {
     name,
     { ttlMs: 60_000 },
   );
-  assertIncludes(await view(name), { ttl: '1m', w: 'all' });
-});
-
-test('ensure does not undo a delete that follows its write', async () => {
-  const name = randomUUID();
-  const puts = await ensureThrough(
-    async ({ method, forward }) => {
-      const response = await forward();
-      if (method === 'PUT') await fetch(`${cluster.endpoints[0]}/v1/buckets/${name}?timeout=30s`, { method: 'DELETE' });
-      return response;
-    },
-    name,
-    { ttlMs: 60_000 },
-  );
   assert.equal(puts.length, 1);
-  assertIncludes(await view(name), { configured: false });
+  assertIncludes(await view(name), { ttl: null, w: 'all' });
 });
 
-test('ensure passes on unknown settings and other regions, and ends', async () => {
+test('ensure passes on unknown settings and other regions', async () => {
   const stored = { ...(await view('feed')), regions: { eu: 2 }, newer: [1], etag: 'e' };
   const settings = { regions: { us: 0 }, newestOne: true };
   const puts = await ensureThrough(() => Response.json(stored), 'feed', settings);
-  assert.equal(puts.length, 2);
+  assert.equal(puts.length, 1);
   assert.equal(puts[0]?.headers.get('if-match'), '"e"');
   assertIncludes(JSON.parse(puts[0].body as string), { regions: { eu: 2, us: 0 }, newer: [1], newest_one: true });
 });

@@ -87,7 +87,7 @@ test('outcomes cover earlier pages and attempts', async () => {
 });
 
 test('ensureIndex waits until ready, or its timeout', async () => {
-  const building = { name: 'i', fields: ['/a'], scope: 'bucket', ready: false, members: [] };
+  const building = { name: 'i', fields: ['/a'], scope: 'bucket', ready: false, members: [], version: 2 };
   const unknown = problem(404, 'not_known', 'not_applied');
   const { bucket, requests } = replying({ indexes: [] }, building, unknown, { ...building, ready: true });
   assert.ok((await bucket.ensureIndex('i', '/a')).ready);
@@ -206,12 +206,5 @@ test('arrays are queried and counted', async () => {
   await put('d', [...Array(1001).keys()]);
   const members = async () => (await bucket.indexes())[0]!.members;
   await until(async () => (await members()).every(({ counted, truncated }) => counted && truncated === 1));
-  assert.ok((await members()).every(({ bytes, notIndexed }) => bytes! > 0 && notIndexed === 1));
-});
-
-test('the index status of an older node has defaults', async () => {
-  const member = { node: 'n1', state: 'built', percent: 100 };
-  const status = { name: 'i', fields: ['/a'], scope: 'bucket', ready: true, members: [{ ...member, not_indexed: 2 }] };
-  const members = [{ ...member, notIndexed: 2, truncated: 0, bytes: 0, counted: false }];
-  assert.deepEqual(await replying({ indexes: [status] }).bucket.indexes(), [{ ...status, members, version: 1 }]);
+  assert.ok((await members()).every(({ bytes, notIndexed }) => bytes > 0 && notIndexed === 1));
 });

@@ -5,10 +5,10 @@ import { randomUUID } from 'node:crypto';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { type Bucket, type CacheProblem, Client, type ClientOptions, json, text } from 'quorate';
+import { type Bucket, type CacheProblem, Client, type ClientOptions, json, NotAppliedError, text } from 'quorate';
 
 import { until } from './cluster.js';
-import { client, cluster, intercept } from './fixtures.js';
+import { client, cluster, intercept, problem } from './fixtures.js';
 
 const never = () => assert.fail('the loader ran');
 
@@ -119,6 +119,18 @@ test('a client restores its cache instead of writing to a store', async () => {
     await until(hasCache);
     assert.deepEqual(new Set(kinds), new Set(['settings_lost']));
   }
+});
+
+test('a write to a missing cache is not subject to the rules of a store', async () => {
+  const { options, kinds } = reporting();
+  let isUp = false;
+  const own = intercept(({ forward }) => (isUp ? forward() : problem(503, 'not_serving', 'not_applied')), options);
+  const bucket = own.client.bucket(randomUUID(), json());
+  await assert.rejects(bucket.ensure({ role: 'cache' }, { timeoutMs: 100 }), NotAppliedError);
+  isUp = true;
+  // In a store bucket, this write would need a context.
+  await bucket.put('k', 1, { idempotencyKey: randomUUID() });
+  assert.deepEqual(kinds, ['settings_lost']);
 });
 
 test('a near cache answers for an absent key', async (t) => {

@@ -16,18 +16,12 @@ test('a listing follows its cursor', async () => {
   assert.deepEqual((await collect(bucket.entries({ pageSize: 4 }))).map(({ value }) => value), [0, 1, 2, 3, 4, 5]);
 });
 
-test('a listing is the same through a node that rejects compact', async () => {
+test('a listing decodes text and binary keys and values', async () => {
   const name = randomUUID();
   const values = [['empty', ''], ['text é', 'é\n'], ['zero\0', '\0']] as const;
   await client.bucket(name, text).batch(values.map(([key, value]) => ({ op: 'put', key, value })));
-  const older = intercept(({ url, forward }) =>
-    url.searchParams.has('compact') ? problem(400, 'bad_parameter', 'not_applied') : forward(),
-  );
-  for (const each of [client, older.client]) {
-    const entries = await collect(each.bucket(name, text).entries({ r: 'all', pageSize: 2 }));
-    assert.deepEqual(entries.map(({ key, value }) => [key, value]), values);
-  }
-  assert.equal(older.requests.filter(({ url }) => url.searchParams.has('compact')).length, 1);
+  const entries = await collect(client.bucket(name, text).entries({ r: 'all', pageSize: 2 }));
+  assert.deepEqual(entries.map(({ key, value }) => [key, value]), values);
 });
 
 test('a delimiter lists folders among the keys', async () => {
@@ -50,14 +44,6 @@ test('a delimiter lists folders among the keys', async () => {
   const untyped: object = { delimiter };
   await assert.rejects(collect(bucket.entries(untyped)), /unknown option delimiter/);
   await assert.rejects(collect(bucket.keys({ delimiter: '' })), /delimiter is empty/);
-});
-
-test('a node without delimiters is named as the cause', async () => {
-  const detail = 'unknown parameter "delimiter_b64": this request takes prefix';
-  const refuse = () => Response.json({ code: 'bad_parameter', detail, outcome: 'not_applied' }, { status: 400 });
-  const bucket = intercept(refuse).client.bucket('b');
-  await assert.rejects(collect(bucket.keys({ delimiter: '/' })), /needs release 0\.8\.0/);
-  await assert.rejects(bucket.count({ delimiter: '/' }), /needs release 0\.8\.0/);
 });
 
 test('a listing with gaps fails unless they are allowed', async () => {

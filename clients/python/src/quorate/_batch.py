@@ -114,10 +114,8 @@ def _read_and_send(
 
 
 def _did_not_fit(reply: _Reply[T]) -> bool:
-    """Returns whether the response had reached its limit of 8 MiB. Releases before 0.7.0 give no reason for that."""
-    if not isinstance(reply, Failure):
-        return False
-    return reply.reason is ErrorReason.BATCH_FULL or (reply.code is ErrorCode.OVERLOADED and not reply.retry_after)
+    """Returns whether the response had reached its limit of 8 MiB."""
+    return isinstance(reply, Failure) and reply.reason is ErrorReason.BATCH_FULL
 
 
 def _split(documents: dict[int, Document]) -> Iterator[dict[int, Document]]:

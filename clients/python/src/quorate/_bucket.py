@@ -233,8 +233,9 @@ class BucketCore(Generic[T]):
         restore = self.cache.restore
         if restore is None:
             return (yield from self._send_with_context(operation, document, decode))
-        # A store bucket would keep the value permanently. Older nodes ignore the header, so check the settings too.
+        # A store bucket would keep the value permanently.
         document["role"] = "cache"
+        # If the settings show a store, restore first. Its rules could fail the write before a node sees the role.
         if (yield from self.settings(document.get("timeout"))).is_cache:
             with suppress(ConditionFailedError):
                 return (yield from self._send_with_context(operation, dict(document), decode))

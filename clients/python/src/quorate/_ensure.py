@@ -1,8 +1,7 @@
 """The plan that creates a bucket or changes some of its settings.
 
-A PUT replaces all settings, so the plan reads them, merges the named ones, and writes on condition of the ETag. Before
-release 0.6.0, two writes at the same moment can both succeed despite that, and the later one wins. The plan therefore
-reads the settings again after a write.
+A PUT replaces all settings, so the plan reads them, merges the named ones, and writes on condition of the ETag. Of
+concurrent writes with one ETag at most one succeeds, and the others start again.
 
 A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it cannot,
 its own decide, so that an application can start, and the result is unconfirmed.
@@ -12,7 +11,6 @@ keep cached values permanently and could then not become a cache. The client the
 """
 
 import logging
-import random
 import re
 import time
 from collections.abc import Collection, Mapping
@@ -52,16 +50,12 @@ _READ_ONLY = (
     "placement",
 )
 
-# The range of seconds from a write to its check, in which a concurrent write completes.
-_CHECK_DELAY = (0.25, 0.75)
-# If this many writes leave the same settings, the node has them in another spelling, or another client restores them.
-_MAX_FUTILE_WRITES = 2
 _RESTORE_TIMEOUT = 30
 
 _LOG = logging.getLogger("quorate")
 
-_View = tuple[str | None, Document, int]
-"""A bucket's ETag, own settings and generation."""
+_View = tuple[str | None, Document]
+"""A bucket's ETag and own settings."""
 
 
 class BucketSettings(TypedDict, total=False):
@@ -176,8 +170,7 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
 
 
 def log_unconfirmed(bucket: str) -> None:
-    cause = "the node reaches no majority, or is older than 0.8.0"
-    _LOG.warning("the settings of bucket %s are unconfirmed and may be outdated: %s", bucket, cause)
+    _LOG.warning("the settings of bucket %s are unconfirmed and may be outdated: the node reaches no majority", bucket)
 
 
 def _remember(bucket: BucketCore[Any], settings: BucketSettings) -> None:
@@ -210,19 +203,17 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
     def decode(response: httpx.Response) -> _View:
         bucket.settings_by_bucket[bucket.name] = Settings.decode(response)
         view = response.json()
-        return view["etag"], _own_settings(view), view["generation"]
+        return view["etag"], _own_settings(view)
 
     def time_left() -> float:
         return max(deadline - time.monotonic(), 0.001)
 
     def read() -> Plan[tuple[_View, bool]]:
-        """Returns the settings, and whether they are confirmed. A write has needed a majority too."""
-        if not replaced:
-            with suppress(RequestError):
-                request = wire.Request("GET", path, {"confirm": "true"}, is_optional=True)
-                return (yield from bucket.nodes.call(request, decode, min(read_timeout, time_left() / 2))), True
-        view = yield from bucket.nodes.call(wire.Request("GET", path), decode, min(read_timeout, time_left()))
-        return view, bool(replaced)
+        """Returns the settings, and whether they are confirmed."""
+        with suppress(RequestError):
+            request = wire.Request("GET", path, {"confirm": "true"}, is_optional=True)
+            return (yield from bucket.nodes.call(request, decode, min(read_timeout, time_left() / 2))), True
+        return (yield from bucket.nodes.call(wire.Request("GET", path), decode, min(read_timeout, time_left()))), False
 
     named = {name: _encode(name, value) for name, value in _named(settings).items()}
     reset = _names_to_reset(settings)
@@ -231,30 +222,21 @@ def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout:
     path = f"/v1/buckets/{bucket.name}"
     conflicts = 0
     may_apply = False
-    replaced: list[Document] = []
-    written_generation = 0
     while True:
         try:
-            (etag, own, generation), is_confirmed = yield from read()
-            # Another client has deleted the bucket since the write, and a second write would undo that.
-            if replaced and not etag and generation > written_generation:
-                return is_confirmed
+            (etag, own), is_confirmed = yield from read()
             merged = _merge(own, reset, named)
             if own.get("only_listed_regions") and merged["only_listed_regions"]:
                 merged["n"] = 0  # The node would ignore any other.
             names = {*named, *reset, "regions"} - {"ignore_unreachable"}
             holds = all(_comparable(name, own.get(name)) == _comparable(name, merged.get(name)) for name in names)
-            if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
+            if etag and holds:
                 return is_confirmed
             headers = {"if-match": f'"{etag}"'} if etag else {"if-none-match": "*"}
             request = wire.Request("PUT", path, headers=headers, body=encode_json(merged), writes=True)
             yield from bucket.nodes.call(request, decode, time_left())
-            replaced.append(own)
-            written_generation = generation
-            may_apply = True
-            delay = random.uniform(*_CHECK_DELAY)
-            if 2 * delay >= time_left():
-                return True
+            # A write succeeds only once a majority has stored it.
+            return True
         except RequestError as error:
             may_apply |= isinstance(error, UnknownOutcomeError)
             delay = error.retry_after + backoff(conflicts)

@@ -3,7 +3,6 @@
 from typing import TypedDict
 
 from . import _wire as wire
-from ._errors import RequestError
 from ._operations import Key
 from ._wire import Document
 
@@ -30,9 +29,3 @@ def keys_and_folders(page: Document, *, reverse: bool) -> list[Document]:
     keys: list[Document] = page["keys"]
     folders = [{"key_b64": folder["folder_b64"], "etag": None} for folder in page.get("folders", [])]
     return sorted(keys + folders, key=name, reverse=reverse) if folders else keys
-
-
-def explain_older_node(error: RequestError) -> None:
-    """Rewords the error with which a release before 0.8.0 rejects a delimiter. It has no reason to match on."""
-    if error.detail.startswith('unknown parameter "delimiter_b64"'):
-        error.detail = "a listing with a delimiter needs release 0.8.0 or later; upgrade the node"

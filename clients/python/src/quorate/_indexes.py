@@ -30,12 +30,12 @@ class IndexProgress:
     percent: int
     not_indexed: int
     """The member's current values that have no row, unless an empty array is the only cause."""
-    truncated: int = 0
+    truncated: int
     """The member's values that have array elements beyond the 1,000th, which are not indexed."""
-    bytes: int = 0
+    bytes: int
     """The size of the member's index entries."""
-    counted: bool = False
-    """Whether `not_indexed`, `truncated` and `bytes` are complete. Never true for a node of release 0.6.0."""
+    counted: bool
+    """Whether `not_indexed`, `truncated` and `bytes` are complete."""
 
 
 @dataclass(frozen=True)
@@ -48,8 +48,8 @@ class IndexStatus:
     ready: bool
     """Whether enough reachable replicas have built the index for a query at the bucket's `r`."""
     members: list[IndexProgress]
-    version: int = 1
-    """1 for an index that was created while a member ran release 0.6.0, otherwise 2."""
+    version: int
+    """The version of the rules: 2 for a new index. In version 1, only the first field may be an array."""
 
 
 def check_index_name(name: str) -> str:
@@ -64,8 +64,8 @@ def _path(bucket: BucketCore[Any], name: str) -> str:
 
 def _decode_status(body: Document) -> IndexStatus:
     known = IndexProgress.__annotations__.keys()
-    members = [IndexProgress(**{name: member[name] for name in known & member.keys()}) for member in body["members"]]
-    return IndexStatus(body["name"], body["fields"], body["scope"], body["ready"], members, body.get("version", 1))
+    members = [IndexProgress(**{name: member[name] for name in known}) for member in body["members"]]
+    return IndexStatus(body["name"], body["fields"], body["scope"], body["ready"], members, body["version"])
 
 
 def ensure_index(

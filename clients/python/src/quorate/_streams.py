@@ -11,9 +11,9 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import Codec
-from ._errors import ErrorCode, IncompleteListingError, RequestError
+from ._errors import IncompleteListingError, RequestError
 from ._explain import Explain, decode_explain
-from ._folders import FolderOptions, encode_delimiter, explain_older_node, keys_and_folders
+from ._folders import FolderOptions, encode_delimiter, keys_and_folders
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import ChangePage, Entry, Page, ReadResult
@@ -173,11 +173,7 @@ class Pages(Stream[Item], Generic[T, Item]):
     def _call(self, decode: Callable[[httpx.Response], R]) -> Plan[R]:
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
         request.explain = self._options.get("explain", False)
-        try:
-            return (yield from self._bucket.nodes.call(request, decode, self._options.get("timeout")))
-        except RequestError as error:
-            explain_older_node(error)
-            raise
+        return self._bucket.nodes.call(request, decode, self._options.get("timeout"))
 
     def _advance(self, count: int, cursor: str | None) -> None:
         if self._left is not None:
@@ -195,13 +191,7 @@ class Pages(Stream[Item], Generic[T, Item]):
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
-        try:
-            entries, cursor, missing, explain = yield from self._call(decode)
-        except RequestError as refusal:
-            # Releases before 0.6.0 reject `compact`.
-            if refusal.code != ErrorCode.BAD_PARAMETER or not self._query.pop("compact", False):
-                raise
-            return (yield from self._request())
+        entries, cursor, missing, explain = yield from self._call(decode)
         if missing and not self._options.get("allow_gaps"):
             error = IncompleteListingError(
                 f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"

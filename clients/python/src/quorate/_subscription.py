@@ -17,7 +17,7 @@ _WAIT = 5
 _TIMEOUT = 5
 # The pause between two polls, in which the changes of a busy bucket collect into one response.
 _BATCH_DELAY = 0.004
-# The pause after a rejection that only an upgrade or a new token can end.
+# The pause after an error that is not transient, such as a rejected token.
 _REJECTED_DELAY = 10
 
 

@@ -1,9 +1,7 @@
 """Plans for transactions."""
 
-import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from datetime import datetime
 from typing import Generic, TypedDict, TypeVar, Unpack
 
 import httpx
@@ -11,7 +9,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore, Settings
 from ._codecs import encode_json
-from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
+from ._errors import ConditionFailedError, unknown_if_repeat
 from ._explain import decode_explain
 from ._inheritance import inherit
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
@@ -94,20 +92,6 @@ def _send(
         return entries
 
 
-def _send_with_expiries(bucket: BucketCore[T], documents: list[Document], conditions: Conditions) -> Plan[None]:
-    """A node before release 0.8.0 takes no fixed expiry in a transaction, and then gets the remaining time."""
-    expiring = [document for document in documents if "expires_at" in document]
-    try:
-        yield from _send(bucket, documents, conditions, {})
-    except NotAppliedError as error:
-        if error.code is not ErrorCode.BAD_PARAMETER or not expiring:
-            raise
-        for document in expiring:
-            expires_at = datetime.fromisoformat(document.pop("expires_at"))
-            document["ttl"] = wire.format_duration(expires_at.timestamp() - time.time())
-        yield from _send(bucket, documents, conditions, {})
-
-
 class BaseTransaction(Generic[T]):
     """One run of a transaction's function. Its reads become the conditions of its writes."""
 
@@ -152,7 +136,7 @@ class BaseTransaction(Generic[T]):
         writes = [] if discard_writes else list(self._writes.values())
         try:
             if conditions or writes:
-                yield from _send_with_expiries(self._bucket, writes, conditions)
+                yield from _send(self._bucket, writes, conditions, {})
         except ConditionFailedError:
             yield Sleep(backoff(conflicts, cap=0.25))
             return False

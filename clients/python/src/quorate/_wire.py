@@ -29,7 +29,7 @@ FIRST_ATTEMPT = {"quorate-attempt": "first"}
 
 _MAX_KEY_BYTES = 1024
 _PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
-# They are sent only if set, because an older node refuses them.
+# A document has one of these only if it is true, so other code can test for its name.
 _FLAGS = ("keep_ttl", "touch", "one_round_trip")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
